@@ -9,12 +9,13 @@ import inspect
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any, Final
 
 from jobrunner.errors import JobrunnerError
 from jobrunner.job import traits_of
+from jobrunner.platforms import SIGNAL_CHECK_SECONDS, new_event_loop
 
 USAGE: Final = "@jobs.lifespan takes a function without parameters that yields once, where the jobs are to run"
 
@@ -144,6 +145,8 @@ class Hook:
         is_on_its_loop = self._task is not None and self._task.loop is asyncio._get_running_loop()
         if is_on_its_loop and self.has_ended and not future.done():
             raise _ended(self.name, "it is closing")  # and cannot go on while its own loop waits for it
+        while not future.done():
+            wait([future], SIGNAL_CHECK_SECONDS)
         future.result()
 
     def _new_manager(self) -> Any:
@@ -269,7 +272,7 @@ def _describe(error: BaseException) -> str:
 @functools.cache
 def _background_loop() -> asyncio.AbstractEventLoop:
     """Return the loop for async hooks that synchronous code opens, such as a test."""
-    loop = asyncio.new_event_loop()
+    loop = new_event_loop()
     threading.Thread(target=loop.run_forever, name="lifespan", daemon=True).start()
     return loop
 

@@ -200,7 +200,9 @@ def setup(log_format: str, level: int, **constant_fields: Any) -> None:
     if log_format == "json":
         handler.setFormatter(JsonFormatter())
     elif sys.stderr.isatty():
-        handler.setFormatter(TerminalFormatter(colour="NO_COLOR" not in os.environ))
+        from jobrunner.platforms import shows_colour  # an application that only enqueues does not need it
+
+        handler.setFormatter(TerminalFormatter(colour=shows_colour() and "NO_COLOR" not in os.environ))
     else:
         handler.setFormatter(TextFormatter())
     _attach([handler, _Forwarder()], level)

@@ -48,14 +48,14 @@ def server() -> Iterator[PgServer]:
         yield installed
 
 
-def run_page(path: Path, server: PgServer, folder: Path) -> None:
+def run_page(path: Path, server: PgServer, folder: Path, **environ: str) -> None:
     """Run a page on the engine alone, unless it is about the built-in kinds."""
     built_in_kinds = "built-in-jobs" in (path.parent.name, path.stem) or path.name in ("imports.md", "workflows.md")
     for each in "sql", "docs":  # pages are read in the checkout
         (folder / each).symlink_to(ROOT / each)
     with (
         page_database(server, built_in_kinds=built_in_kinds) as logins,
-        closing(Session(logins, server.server.bin, folder)) as session,
+        closing(Session(logins, server.server.bin, folder, **environ)) as session,
     ):
         if path.name == "workflows.md":
             logins.create_grantees(DEMO_DATA)
@@ -70,6 +70,10 @@ def run_page(path: Path, server: PgServer, folder: Path) -> None:
 )
 def test_page_runs_as_written(path: Path, server: PgServer, tmp_path: Path) -> None:
     run_page(path, server, tmp_path)
+
+
+def test_first_job_needs_nothing_that_only_unix_has(server: PgServer, tmp_path: Path) -> None:
+    run_page(ROOT / "README.md", server, tmp_path, PYTHONPATH=str(ROOT / "tests/support/without_unix"))
 
 
 @pytest.mark.parametrize(

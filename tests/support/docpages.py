@@ -200,7 +200,8 @@ class Psql:
 class Session:
     """Runs the blocks of one page."""
 
-    def __init__(self, logins: Logins, psql_dir: Path, cwd: Path) -> None:
+    def __init__(self, logins: Logins, psql_dir: Path, cwd: Path, **variables: str) -> None:
+        self._variables = variables
         self._logins = logins
         self._psql_dir = psql_dir
         self._psql_login = INSTALLER
@@ -233,7 +234,7 @@ class Session:
                 self._printed = ()
 
     def _environ(self, roles: tuple[str, ...]) -> dict[str, str]:
-        return environment(as_login(self._logins.uri, self._logins.name(roles)), self._psql_dir)
+        return environment(as_login(self._logins.uri, self._logins.name(roles)), self._psql_dir) | self._variables
 
     def _sql(self, text: str, roles: tuple[str, ...]) -> tuple[str, ...]:
         self._logins.create_grantees(text)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import sys
 import threading
 import weakref
@@ -24,6 +23,7 @@ from jobrunner.db.connect import Target, connect, detect
 from jobrunner.deploy.api import dsn_of
 from jobrunner.errors import UsageError
 from jobrunner.execution.coroutines import running_loop
+from jobrunner.platforms import wait_for_sockets
 
 T = TypeVar("T")
 
@@ -265,6 +265,4 @@ def _close_all(idle: Mapping[int, list[psycopg.Connection[Any]]]) -> None:
 
 
 def _has_input(connection: Any) -> bool:
-    poll = select.poll()
-    poll.register(connection.fileno(), select.POLLIN)
-    return bool(poll.poll(0))
+    return bool(wait_for_sockets(0, read=[connection.fileno()]))

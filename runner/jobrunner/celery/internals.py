@@ -29,6 +29,7 @@ from kombu.utils.imports import symbol_by_name
 
 from jobrunner.celery.messages import Message
 from jobrunner.errors import PermanentError, UsageError
+from jobrunner.platforms import SIGKILL, SIGUSR1
 
 OLDEST: Final = (5, 4)  # these two are also in pyproject.toml
 NEWEST: Final = (5, 7)
@@ -73,6 +74,9 @@ def forbid_waiting_in_tasks() -> None:
 
 def signal_number(name: str | int | None) -> int:
     """Raises ValueError for a signal that does not exist."""
+    for known, number in (("KILL", SIGKILL), ("USR1", SIGUSR1)):  # these have a meaning even where they cannot be sent
+        if name == number or str(name).upper().removeprefix("SIG") == known:
+            return int(number)
     try:
         return int(signal.Signals(signal_names.signum(name or "SIGTERM")))
     except (AttributeError, TypeError, ValueError):

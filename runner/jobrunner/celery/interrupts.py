@@ -1,7 +1,7 @@
 """Interrupts a running task: for its time limits, a revocation with `terminate`, or the cancellation of its job.
 
 In the main thread of a runner, a signal raises the exception, which also ends a blocking call. In any other thread,
-the exception arrives when the thread next runs Python code.
+and on Windows, the exception arrives when the thread next runs Python code.
 """
 
 from __future__ import annotations
@@ -21,10 +21,11 @@ from typing import Final, TypeVar
 from celery.exceptions import SoftTimeLimitExceeded
 
 from jobrunner.logs import event
+from jobrunner.platforms import CAN_SIGNAL_THREADS, SIGUSR1, signal_main_thread
 
 T = TypeVar("T")
 
-SIGNAL: Final = signal.SIGUSR1  # as in Celery
+SIGNAL: Final = SIGUSR1  # as in Celery
 RUNNERS_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 TICK_SECONDS: Final = 0.05
 POLL_SECONDS: Final = 1.0
@@ -170,7 +171,7 @@ class Watch:
                 self._interrupt(SoftTimeLimitExceeded)
                 return
             if callable(handler) and not str(getattr(handler, "__module__", "")).startswith("jobrunner."):
-                signal.pthread_kill(self._thread_id, number)
+                signal_main_thread(number)
                 return
         self._stop(Reason.TERMINATED)
 
@@ -196,7 +197,7 @@ class Watch:
             return
         self._pending = error
         if self._uses_signal:
-            signal.pthread_kill(self._thread_id, SIGNAL)
+            signal_main_thread(SIGNAL)
         else:
             _raise_in(self._thread_id, error)
 
@@ -255,8 +256,9 @@ def handle_signal() -> None:
         for watch in _CLOCK.watches.copy():
             watch.raise_pending()
 
-    signal.signal(SIGNAL, interrupt)
-    _handles_signal = True
+    if CAN_SIGNAL_THREADS:
+        signal.signal(SIGNAL, interrupt)
+        _handles_signal = True
 
 
 def _raise_in(thread_id: int, error: type[BaseException] | None) -> None:

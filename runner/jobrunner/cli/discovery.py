@@ -21,6 +21,7 @@ from jobrunner.execution.outcome import outcome_of
 from jobrunner.integrations.executable import program
 from jobrunner.job import Handler, Traits, set_traits, traits_of
 from jobrunner.kinds import HANDLERS
+from jobrunner.platforms import require_unix
 
 GROUP: Final = "jobrunner.handlers"
 
@@ -81,6 +82,7 @@ def load_programs(options: Iterable[str] | None) -> dict[str, Handler]:
     """Return the handlers of the option --exec, each written as KIND=COMMAND. Raises UsageError."""
     found = {}
     for option in options or os.environ.get("JOBRUNNER_EXEC", "").splitlines():
+        require_unix("JOBRUNNER_EXEC")  # the command has refused the option already
         kind, _, line = option.partition("=")
         try:
             argv = shlex.split(line)

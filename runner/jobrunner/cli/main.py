@@ -19,6 +19,7 @@ from jobrunner.cli.subcommands import SUBCOMMANDS, LazyGroup, load_subcommand
 from jobrunner.cli.translate import translated
 from jobrunner.errors import InterruptedCommand, JobrunnerError, UsageError
 from jobrunner.launcher import reworded
+from jobrunner.platforms import use_utf8_output
 
 EPILOG: Final = (
     "Every option can also be set in the environment, such as JOBRUNNER_LOG_LEVEL for --log-level. "
@@ -49,6 +50,7 @@ def preload(arguments: list[str]) -> None:
 def main() -> NoReturn:
     """Run the command line. Every error is one line that names the remedy."""
     threading.excepthook = logs.log_death
+    use_utf8_output()
     exit_process(execute(sys.argv[1:]))
 
 

@@ -77,10 +77,10 @@ def _printable(text: str) -> str:
 
 
 def _here(value: datetime) -> datetime:
-    """Return the time in the local time zone, or unchanged if it would fall into the year 10000 there."""
+    """Return the time in the local time zone, or unchanged if it is beyond the years that the system knows."""
     try:
         return value.astimezone()
-    except OverflowError:
+    except (OverflowError, OSError):
         return value
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-import select
 import threading
 from collections import namedtuple
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -28,6 +27,7 @@ from psycopg.pq import ExecStatus, PGnotify, PollingStatus
 from psycopg.pq.abc import PGcancelConn, PGconn, PGresult
 
 from jobrunner.db.call import Call
+from jobrunner.platforms import wait_for_sockets
 
 T = TypeVar("T")
 
@@ -397,9 +397,8 @@ class CancelRequest:
 
 def _await_cancel(request: PGcancelConn, deadline: float) -> None:
     """Drive a request to its end. psycopg can do that too, but where it takes a timeout differs between patches."""
-    waits_for: dict[int, int] = {PollingStatus.READING: select.POLLIN, PollingStatus.WRITING: select.POLLOUT}
-    while events := waits_for.get(request.poll()):
-        poll = select.poll()
-        poll.register(request.socket, events)
-        if not poll.poll(max(0.0, deadline - monotonic()) * 1000):
+    while (status := request.poll()) in (PollingStatus.READING, PollingStatus.WRITING):
+        read = [request.socket] if status == PollingStatus.READING else []
+        write = [request.socket] if status == PollingStatus.WRITING else []
+        if not wait_for_sockets(deadline - monotonic(), read, write):
             return

@@ -8,6 +8,8 @@ from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
+from jobrunner.platforms import run_coroutine
+
 T = TypeVar("T")
 
 
@@ -31,6 +33,6 @@ def is_task_cancelled(error: BaseException | None) -> bool:
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine to its end. A caller that is itself on an event loop blocks that loop meanwhile."""
     if running_loop() is None:
-        return asyncio.run(coroutine)
+        return run_coroutine(coroutine)
     with ThreadPoolExecutor(1) as thread:
-        return thread.submit(contextvars.copy_context().run, asyncio.run, coroutine).result()
+        return thread.submit(contextvars.copy_context().run, run_coroutine, coroutine).result()

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 PYTHON: Final = os.path.join(os.path.dirname(os.__file__), "")
 RUNNER: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
 KINDS: Final = os.path.join(RUNNER, "kinds", "")
-INSTALLED: Final = re.compile(r"/(?:site|dist)-packages/([^/]+)")
+INSTALLED: Final = re.compile(r"[/\\](?:site|dist)-packages[/\\]([^/\\]+)")
 AROUND: Final = ("python", "runner")  # what calls a handler
 CACHED_STACKS: Final = 256
 

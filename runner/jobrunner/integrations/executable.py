@@ -21,9 +21,10 @@ from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.execution.outcome import VALUE_BYTES
 from jobrunner.job import Context, Handler, Job, Traits, set_traits
 from jobrunner.logs import event
+from jobrunner.platforms import SIGKILL, signal_group, unblock_pipe
 
-LATER: Final = os.EX_TEMPFAIL  # 75
-NEVER: Final = os.EX_DATAERR  # 65
+LATER: Final = 75  # EX_TEMPFAIL
+NEVER: Final = 65  # EX_DATAERR
 TERMINATED: Final = (-signal.SIGTERM, 128 + signal.SIGTERM)  # by the signal itself, or as a shell reports it
 LATER_SECONDS: Final = 60.0
 TERM_SECONDS: Final = 5.0  # from SIGTERM to SIGKILL
@@ -64,7 +65,7 @@ class Tail:
         self._kept = bytearray()
         self._reader, self.writer = os.pipe()
         self._loop = asyncio.get_running_loop()
-        os.set_blocking(self._reader, False)
+        unblock_pipe(self._reader)
         self._loop.add_reader(self._reader, self._read)
 
     @property
@@ -154,14 +155,14 @@ async def _terminate(process: asyncio.subprocess.Process) -> None:
         while _signal(process.pid, 0) and monotonic() < deadline:
             await asyncio.sleep(POLL_SECONDS)
     finally:
-        _signal(process.pid, signal.SIGKILL)
+        _signal(process.pid, SIGKILL)
         await process.wait()
 
 
 def _signal(group: int, number: int) -> bool:
     """Signal a process group. False if no process in it can be reached."""
     try:
-        os.killpg(group, number)
+        signal_group(group, number)
     except (ProcessLookupError, PermissionError):
         return False
     return True

@@ -22,6 +22,7 @@ from jobrunner.errors import UsageError
 from jobrunner.logs import event
 from jobrunner.metrics.gauges import Gauges
 from jobrunner.metrics.meter import Meter, PrometheusMeter
+from jobrunner.platforms import REUSE_ADDRESS
 
 REQUEST_SECONDS: Final = 5.0  # a client that sends or takes nothing for so long is dropped
 TEXT: Final = "text/plain; charset=utf-8"
@@ -95,6 +96,8 @@ def served(
 
 class _Server(ThreadingHTTPServer):
     """Listens on IPv6 if the host has no IPv4 address."""
+
+    allow_reuse_address = REUSE_ADDRESS
 
     def __init__(self, host: str, port: int, request: type[BaseHTTPRequestHandler]) -> None:
         families = {family for family, *_ in socket.getaddrinfo(host or None, port, flags=socket.AI_PASSIVE)}

@@ -8,7 +8,7 @@ import selectors
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import psycopg
 
@@ -19,7 +19,7 @@ from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError, UsageError
 from jobrunner.schema.files import migration_checksum, migration_files, migration_statements, text_of
 
-Connection = psycopg.Connection[Any]
+Connection: TypeAlias = psycopg.Connection[Any]
 logger = logging.getLogger(__name__)
 
 SETTINGS: Final = {

@@ -15,6 +15,7 @@ from yoyo.exceptions import LockTimeout
 from yoyo.migrations import MigrationList
 
 from jobrunner.errors import SchemaError
+from jobrunner.platforms import fallback_user_name
 from jobrunner.schema.files import data_dir
 
 STEP_CONNECTIONS: Final = 2  # yoyo opens one for its own tables, and one for the steps
@@ -59,5 +60,5 @@ def _name_the_user() -> None:
     """Give yoyo a user name for its log. It fails without one, as in a container with an arbitrary uid."""
     try:
         getpass.getuser()
-    except (KeyError, OSError):
-        os.environ["LOGNAME"] = f"uid-{os.getuid()}"
+    except (ImportError, KeyError, OSError):
+        os.environ["LOGNAME"] = fallback_user_name()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import socket
 import subprocess
 import threading
@@ -16,6 +15,7 @@ from time import monotonic
 
 from jobrunner.anonymous_file import anonymous_file
 from jobrunner.errors import JobrunnerError
+from jobrunner.platforms import SIGKILL, signal_group
 from jobrunner.supervisor.config import Database
 from jobrunner.supervisor.crashing_kinds import Deferral
 from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, Stopped
@@ -81,7 +81,7 @@ class Child:
     def close(self) -> None:
         """Kill the process and whatever its handlers have left running, then read its last messages."""
         with suppress(ProcessLookupError, PermissionError):
-            os.killpg(self.pid, signal.SIGKILL)
+            signal_group(self.pid, SIGKILL)
         self._process.wait()
         with suppress(OSError):  # a process that a handler has detached may still hold the other end
             self._socket.shutdown(socket.SHUT_RD)

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
-import signal
-import sys
 import threading
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -18,6 +15,7 @@ from typing import Any, Final, NamedTuple
 from jobrunner.db.queries.process import RateLimit
 from jobrunner.job import ClaimedRow, traits_of
 from jobrunner.metrics.meter import Meter
+from jobrunner.platforms import SIGKILL, kill_group_on_close, signal_group
 from jobrunner.supervisor.crashing_kinds import Deferral
 from jobrunner.supervisor.messages import MayFinish, Message, RefundToken, Report, Started, TakeTokens, TenantRates
 from jobrunner.supervisor.scoreboard import Scoreboard
@@ -264,13 +262,10 @@ class _RemoteLimits(RateLimits):
 
 def _die_with_supervisor(lifeline: int) -> None:
     """Kill this process group when the pipe's other end closes, which only the supervisor holds."""
-    if sys.platform == "linux":  # the kernel does it, so it also works while a handler holds the GIL
-        fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
-        fcntl.fcntl(lifeline, fcntl.F_SETOWN, -os.getpid())
-        fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
+    kill_group_on_close(lifeline)  # which also works while a handler holds the GIL
 
     def wait() -> None:  # for other systems, and for a supervisor that has died already
         os.read(lifeline, 1)
-        os.killpg(os.getpid(), signal.SIGKILL)
+        signal_group(os.getpid(), SIGKILL)
 
     threading.Thread(target=wait, name="lifeline", daemon=True).start()

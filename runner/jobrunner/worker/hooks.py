@@ -25,6 +25,7 @@ from typing import Final
 from jobrunner.errors import JobrunnerError, StuckError
 from jobrunner.lifespan import GetLoop, Hook, HookEnded
 from jobrunner.logs import event
+from jobrunner.platforms import ALARM, signal_main_thread
 
 SLOW_SECONDS: Final = 5.0  # a hook that takes longer to open or close is named in the log
 CLOSE_SECONDS: Final = 10.0  # for each hook
@@ -129,10 +130,9 @@ def _close_here(hook: Hook, is_overdue: Callable[[], bool]) -> None:
     def check() -> None:
         if is_overdue():
             _exit_if_deaf(hook, "close", next(ignored))
-            signal.pthread_kill(main_thread, signal.SIGALRM)  # at each check, because its cleanup may hang too
+            signal_main_thread(ALARM)  # at each check, because its cleanup may hang too
 
-    main_thread = threading.get_ident()
-    before = signal.signal(signal.SIGALRM, interrupt)
+    before = signal.signal(ALARM, interrupt)
     try:
         with _watching(hook, "close", check):
             try:
@@ -140,7 +140,7 @@ def _close_here(hook: Hook, is_overdue: Callable[[], bool]) -> None:
             finally:
                 is_closing = False
     finally:
-        signal.signal(signal.SIGALRM, before or signal.SIG_DFL)
+        signal.signal(ALARM, before or signal.SIG_DFL)
 
 
 @contextmanager

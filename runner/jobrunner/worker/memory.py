@@ -1,23 +1,13 @@
-"""Measures this process for --max-memory."""
+"""Checks that --max-memory leaves room for jobs."""
 
 from __future__ import annotations
 
-import resource
-import sys
-from pathlib import Path
 from typing import Final
 
 from jobrunner.errors import UsageError
+from jobrunner.platforms import resident_bytes
 
 MIB: Final = 2**20
-
-
-def resident_bytes() -> int:
-    """Return the resident memory of this process, or its peak on a system without /proc."""
-    try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
-    except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def require_room(max_bytes: int | None) -> None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
-import threading
 from contextlib import suppress
+from time import sleep
 from typing import Annotated
 
 import typer
@@ -35,4 +35,5 @@ def exporter(
         health = Health(ready=lambda: True)
         with served(host, port, registry, health, options="--port or --host"), suppress(KeyboardInterrupt):
             typer.echo(f"serving /metrics on {host}:{port}, until Ctrl-C")
-            threading.Event().wait()
+            while True:
+                sleep(3600)  # unlike the wait for an event, this ends at Ctrl-C on every system

@@ -13,13 +13,15 @@ import logging
 import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import replace
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
 from jobrunner.cli.run.signals import exit_process
 from jobrunner.job import Context, Handler, Job, traits_of
 from jobrunner.logs import event
+from jobrunner.platforms import SIGNAL_CHECK_SECONDS
 from jobrunner.worker.config import RunnerConfig
 
 T = TypeVar("T")
@@ -66,12 +68,17 @@ class MainThread:
 
         thread = threading.Thread(target=run_elsewhere, name="jobrunner", daemon=True)
         thread.start()
-        while call := self._calls.get():
+        while call := self._next_call():
             call()
             del call  # it holds the job's payload and result
         is_free.set()
         thread.join()
         return ended.result()
+
+    def _next_call(self) -> Callable[[], None] | None:
+        while True:
+            with suppress(Empty):
+                return self._calls.get(timeout=SIGNAL_CHECK_SECONDS)
 
     def _redirect(self, handler: Handler) -> Handler:
         if not (self._is_lent and traits_of(handler).owns_process):

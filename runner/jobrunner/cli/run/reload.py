@@ -7,19 +7,18 @@ from __future__ import annotations
 
 import os
 import subprocess
-import termios
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from jobrunner.cli.run.signals import FORWARDED, RELOADING, SIGNALS, on_stop_signal
 from jobrunner.launcher import child_command
+from jobrunner.platforms import terminal_restored
 
 TICK_SECONDS: Final = 0.3
 LIFELINE: Final = "MDM_JOBS_LIFELINE"  # the child's end of a pipe that closes when its parent dies
-STDIN: Final = 0
 
 
 def run_reloading(arguments: Sequence[str]) -> int:
@@ -28,7 +27,7 @@ def run_reloading(arguments: Sequence[str]) -> int:
     stopping = threading.Event()
     while True:
         files = _files()
-        with _terminal_restored(), _started(command) as child:
+        with terminal_restored(), _started(command) as child:
 
             def stop(child: subprocess.Popen[bytes] = child) -> None:
                 stopping.set()
@@ -79,20 +78,6 @@ def _stop_at_once(pid: int) -> None:
     """Make a runner release its jobs without a grace period. Two signals of one type could arrive as one."""
     for number in SIGNALS:
         os.kill(pid, number)
-
-
-@contextmanager
-def _terminal_restored() -> Iterator[None]:
-    """Restore the terminal's modes: a child that ends at a debugger's prompt leaves echo turned off."""
-    modes = None
-    with suppress(termios.error):
-        modes = termios.tcgetattr(STDIN)
-    try:
-        yield
-    finally:
-        with suppress(termios.error, OSError):
-            if modes and os.tcgetpgrp(STDIN) == os.getpgrp():  # in the background, the change would stop us
-                termios.tcsetattr(STDIN, termios.TCSANOW, modes)
 
 
 def _exit_code(child: subprocess.Popen[bytes]) -> int | None:

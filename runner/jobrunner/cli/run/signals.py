@@ -10,11 +10,13 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
+
+from jobrunner.platforms import SIGUSR2, after_fork
 
 RELOADING: Final = "MDM_JOBS_RELOADING"  # set by --reload for its runner
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
-FORWARDED: Final = signal.SIGUSR2  # how --reload passes one of them on to its child
+FORWARDED: Final = SIGUSR2  # how --reload passes one of them on to its child
 EXIT_SECONDS: Final = 10.0  # for atexit hooks
 
 
@@ -32,7 +34,7 @@ def on_stop_signal(ask: Callable[[], None], note: Callable[[int], None] | None =
                 note(signal.SIGTERM if forwarded else number)
             ask()
 
-    before = {each: signal.signal(each, handle) for each in SIGNALS}
+    before: dict[int, Any] = {each: signal.signal(each, handle) for each in SIGNALS}
     if RELOADING in os.environ:
         # Afterwards, a late copy must not interrupt the application's atexit hooks.
         before[FORWARDED] = signal.signal(FORWARDED, handle) or signal.SIG_IGN
@@ -52,7 +54,7 @@ def die_of_sigterm_as_pid_1() -> None:
 
 def reset_in_children() -> None:
     """Let a child that a handler forks die of a signal as any process does."""
-    os.register_at_fork(after_in_child=lambda: [signal.signal(each, signal.SIG_DFL) for each in SIGNALS])
+    after_fork(lambda: [signal.signal(each, signal.SIG_DFL) for each in SIGNALS])
 
 
 def exit_process(code: int) -> NoReturn:

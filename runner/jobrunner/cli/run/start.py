@@ -6,7 +6,7 @@ import logging
 import os
 import sys
 from enum import StrEnum
-from typing import Any, cast
+from typing import Any, Final, cast
 
 import typer
 
@@ -23,8 +23,11 @@ from jobrunner.cli.run.supervise import supervise
 from jobrunner.db.dsn import checked_dsn, resolve_dsn
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.metrics.exporter import Export
+from jobrunner.platforms import require_unix
 from jobrunner.worker.config import Mode
 from jobrunner.worker.green_threads import require_real_threads
+
+CHILD_PROCESS_OPTIONS: Final = ("processes", "max_jobs", "max_memory", "database", "reload", "exec")
 
 
 def start(
@@ -59,6 +62,9 @@ def start(
 ) -> None:
     """Run jobs until it is time to exit."""
     require_real_threads()
+    for name in CHILD_PROCESS_OPTIONS:
+        if context.params[name]:
+            require_unix(f"--{name.replace('_', '-')}")
     die_of_sigterm_as_pid_1()  # under manage.py, this is the first chance
     follow_parent()
     if reload:
@@ -88,6 +94,8 @@ def start(
     )
     export = Export(metrics_host, metrics_port, tenant_label) if metrics_port is not None else None
     dsns: dict[str | None, str] = dict(read_databases(database, dsn).items())
+    if dsns:  # they may come from the environment
+        require_unix("--database")
     with line_buffered_stdout(), logs.guarded():
         if dsns or processes or max_jobs or max_memory:
             dead = supervise(options, dsns or {None: resolve_dsn(dsn, os.environ)}, processes or 1, export)

@@ -8,7 +8,7 @@ import ssl
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 from weakref import WeakSet
 
 from aiohttp import AddrInfoType, TCPConnector
@@ -118,7 +118,7 @@ class _BoundedSocket(socket.socket):
 
     def sendmsg(self, *args: Any) -> int:
         self._received_bytes = 0
-        return super().sendmsg(*args)
+        return int(cast(Any, super()).sendmsg(*args))  # asyncio calls it only on systems that have it
 
     def recv(self, *args: Any) -> bytes:
         data = super().recv(*args)

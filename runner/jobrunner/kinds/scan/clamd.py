@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import select
 import socket
 import struct
 from collections.abc import Iterable, Iterator, Mapping
@@ -15,6 +14,7 @@ from typing import Final
 from jobrunner.errors import UsageError
 from jobrunner.kinds.environ import number, required
 from jobrunner.kinds.scan.scanner import ScannerUnavailable, ScanRefused
+from jobrunner.platforms import require_unix, unix_socket, wait_for_sockets
 
 CLAMD: Final = ("JOBRUNNER_CLAMD", "clamd's host:port or the path of its socket")
 ADDRESS: Final = re.compile(r"(?:tcp://)?(\[[^\]]+\]|[^:/\s]+):(\d{1,5})")
@@ -79,7 +79,7 @@ class Clamd:
         address, seconds = self._settings.address, self._settings.connect_seconds
         if isinstance(address, tuple):
             return socket.create_connection(address, timeout=seconds)
-        sock = socket.socket(socket.AF_UNIX)
+        sock = unix_socket()
         try:
             sock.settimeout(seconds)
             sock.connect(address)
@@ -103,19 +103,17 @@ class Clamd:
 
 def _send_all(sock: socket.socket, data: bytes, deadline: float) -> bool:
     """Send; False as soon as clamd answers or hangs up. It may answer and stop reading, so sendall() would block."""
-    poller = select.poll()  # select() fails on descriptors above 1023
-    poller.register(sock, select.POLLIN | select.POLLOUT)
+    descriptor = sock.fileno()
     unsent = memoryview(data)
     while unsent:
-        ready = poller.poll(max(deadline - monotonic(), 0.001) * 1000)
+        ready = wait_for_sockets(max(deadline - monotonic(), 0.001), read=[descriptor], write=[descriptor])
         if not ready:
             raise TimeoutError
-        [(_, events)] = ready
-        if events != select.POLLOUT:
+        if ready[descriptor]:
             return False
         try:
             unsent = unsent[sock.send(unsent) :]
-        except (BrokenPipeError, ConnectionResetError):
+        except ConnectionError:
             return False
     return True
 
@@ -164,6 +162,7 @@ def _address(text: str) -> str | tuple[str, int]:
     """Read host:port, [v6]:port, tcp://host:port, unix:/path or /path."""
     path = text.removeprefix("unix://").removeprefix("unix:")
     if path.startswith("/"):
+        require_unix("a Unix socket in JOBRUNNER_CLAMD")
         return path
     parts = ADDRESS.fullmatch(text)
     if parts is None or not 0 < int(parts[2]) < 65_536:

@@ -10,6 +10,7 @@ from typing import BinaryIO, Final, Protocol
 
 from jobrunner.errors import UsageError
 from jobrunner.kinds.environ import required
+from jobrunner.platforms import READ_WITHOUT_WAITING
 
 DIR: Final = "JOBRUNNER_STORAGE_DIR"
 BUCKET: Final = "JOBRUNNER_S3_BUCKET"
@@ -48,8 +49,7 @@ class DirectoryStorage:
         """Open a regular file below the directory. Symbolic links must not lead out of it."""
         path = self._path(key)
         try:
-            # O_NONBLOCK: opening a pipe would wait for its writer
-            content = os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb")
+            content = os.fdopen(os.open(path, READ_WITHOUT_WAITING), "rb")
         except OSError as error:
             raise ContentUnavailable(f"storage key {key!r}: {error.strerror}") from error
         if not stat.S_ISREG(os.fstat(content.fileno()).st_mode):

@@ -103,7 +103,7 @@ class Heartbeat(Service):
         finally:  # a runner that has reconnected must not look gone because the jobs are locked
             self.presence.report()
         self.announcer.announce(self.session, force=woken)
-        if monotonic() - self._refreshed_at >= REFRESH_SECONDS or self._outdated_at > self._refreshed_at:
+        if monotonic() - self._refreshed_at >= REFRESH_SECONDS or self._outdated_at >= self._refreshed_at:
             self.refresh(self.session)
         if monotonic() - self._progress_saved_at >= PROGRESS_SECONDS:
             self._progress_saved_at = monotonic()

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
-import select
+import socket
 import weakref
 from collections.abc import Set
 from math import inf
@@ -23,6 +22,7 @@ from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.db.queries.process import listen, notify
 from jobrunner.db.session import Session
 from jobrunner.logs import event
+from jobrunner.platforms import wait_for_sockets
 from jobrunner.worker.config import RunnerConfig
 
 PROOF_SECONDS: Final = 3.0  # the time allowed for our own test notification to arrive
@@ -49,28 +49,27 @@ class Listener:
         self._try_at = 0.0 if config.listen else inf  # the earliest time of the next attempt
         self._proof_by = inf  # the deadline for our test notification
         self._warned = False
-        self._reader, self._writer = os.pipe()  # wakes a thread that waits for a socket
+        self._reader, self._writer = socket.socketpair()  # wakes a thread that waits for a socket
         for end in (self._reader, self._writer):
-            os.set_blocking(end, False)
-            weakref.finalize(self, os.close, end)  # other threads may call `wake` at any time
+            end.setblocking(False)
+            weakref.finalize(self, end.close)  # other threads may call `wake` at any time
 
     def wake(self) -> None:
         """Interrupt the current wait, or else the next one."""
         with contextlib.suppress(BlockingIOError):
-            os.write(self._writer, b"w")
+            self._writer.send(b"w")
 
     def wait(self, seconds: float) -> Set[str]:
         """Sleep until the time is up, or until woken or notified. Returns the notifications' payloads."""
         conn = self._connected()
         heard: set[str] = set()
         try:
-            poll = select.poll()  # select() fails for descriptors above 1023
-            poll.register(self._reader, select.POLLIN)
+            sockets = [self._reader.fileno()]
             if conn is not None:
-                poll.register(conn.fileno(), select.POLLIN)
+                sockets.append(conn.fileno())
                 heard = self._session.notifications()  # some may have been read along with a result
-            if self._reader in dict(poll.poll(0 if heard else 1000 * max(0.0, seconds))):
-                os.read(self._reader, 4096)
+            if self._reader.fileno() in wait_for_sockets(0 if heard else seconds, read=sockets):
+                self._reader.recv(4096)
             if conn is not None:
                 heard |= self._session.notifications()
         except psycopg.Error as error:

@@ -6,8 +6,9 @@ import logging
 from math import inf
 
 from jobrunner.logs import event
+from jobrunner.platforms import resident_bytes
 from jobrunner.worker.config import Mode, RunnerConfig
-from jobrunner.worker.memory import MIB, resident_bytes
+from jobrunner.worker.memory import MIB
 
 
 class Retirement:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
+from jobrunner.platforms import new_event_loop
 from jobrunner.worker.leases import Lease
 from jobrunner.worker.loop.job_threads import JobThreads, current_job
 from jobrunner.worker.loop.loop_monitor import Delay, LoopMonitor
@@ -115,7 +116,7 @@ class EventLoop:
     def _start(self) -> asyncio.AbstractEventLoop:
         with self._lock:
             if self._loop is None:
-                self._loop = asyncio.new_event_loop()
+                self._loop = new_event_loop()
                 self._loop.set_default_executor(self._threads)
                 self._loop.set_task_factory(self._monitor.create_task)
                 self._thread = threading.Thread(target=self._serve, args=[self._loop], name=NAME, daemon=True)

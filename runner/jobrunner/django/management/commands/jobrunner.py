@@ -127,6 +127,6 @@ def _project_environment(arguments: list[str]) -> Iterator[list[str]]:
 
 def _project_paths() -> list[str]:
     """Return the import path without the interpreter's own directories, which would break another Python."""
-    own = tuple(os.path.join(prefix, "lib") for prefix in (sys.prefix, sys.base_prefix))
+    own = tuple(os.path.normcase(os.path.join(prefix, "lib")) for prefix in (sys.prefix, sys.base_prefix))
     given = [sys.path[0], *os.environ.get("PYTHONPATH", "").split(os.pathsep)]
-    return [path for path in sys.path if path in given or not path.startswith(own)]
+    return [path for path in sys.path if path in given or not os.path.normcase(path).startswith(own)]
