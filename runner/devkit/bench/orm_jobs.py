@@ -19,7 +19,7 @@ from writes import ROUND_TRIP_SECONDS, delay_proxy
 
 FINISH: Final = "orm_finish"
 # The slowest peers get fewer jobs in a slice.
-MAX_JOBS: Final = {("procrastinate", "django"): 350, ("procrastinate", "sqlalchemy"): 350, ("dbos", "sqlalchemy"): 200}
+MAX_JOBS: Final = {("procrastinate", "django"): 300, ("procrastinate", "sqlalchemy"): 300, ("dbos", "sqlalchemy"): 150}
 BACKLOG_PER_SECOND: Final = 2_000  # more than a runner completes
 OTHER_JOB_SECONDS: Final = 0.2
 OTHER_JOB: Final = f"select mdm.enqueue_job('noop', {NOW}, p_priority => 1)"
@@ -91,6 +91,7 @@ def _queues(bench: Bench, work: Work) -> list[Queue]:
     # The best size of Celery's pool depends on how long its processes wait for the server, so it runs with two sizes.
     few = replace(work, name=f"{work.name} with a small pool", concurrency=2 * CORES)
     theirs += [replace(peer, work=few) for peer in theirs if peer.name == "celery"]
+    theirs.sort(key=lambda peer: peer.name == DBOS.name)  # last, so that the two pools are neighbors
     return [replace(NO_QUEUE, work=work), *ours, *theirs]
 
 

@@ -9,6 +9,7 @@ A worker is never suspended in the middle of a backlog: its timeouts would expir
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -80,8 +81,8 @@ def _take_turns(bench: Bench, contestants: dict[Queue | Contestant, Contestant])
     results = {key: Slices() for key in contestants}
     order = list(contestants)
     for _ in range(bench.options.slices):
-        for key in order:  # all before the first drain, so that the drains follow each other closely
-            contestants[key].load()
+        with ThreadPoolExecutor() as threads:  # all before the first drain, so that the drains follow closely
+            list(threads.map(lambda each: each.load(), contestants.values()))
         for key in order:
             results[key].drains.append(contestants[key].drain())
         order.reverse()

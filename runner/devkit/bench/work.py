@@ -107,12 +107,12 @@ COMPUTING: Final = {
     )
 }
 # Every job reads a row and inserts one, in a transaction of its ORM.
-ORM: Final = replace(PLAIN, handler="orm_separately", module="ormhandlers", jobs=700, writes=True)
+ORM: Final = replace(PLAIN, handler="orm_separately", module="ormhandlers", jobs=600, writes=True)
 ORM_WORKLOADS: Final = {
     work.name: work
     for work in (
         replace(ORM, name="django", about="Django", orm="django"),
         replace(ORM, name="sqlalchemy", about="SQLAlchemy", orm="sqlalchemy"),
-        replace(ORM, name="ten-steps", about="Ten steps", orm="sqlalchemy", steps=10, jobs=200),
+        replace(ORM, name="ten-steps", about="Ten steps", orm="sqlalchemy", steps=10, jobs=150),
     )
 }
