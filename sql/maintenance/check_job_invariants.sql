@@ -25,15 +25,11 @@ as $$
     union all
     select l.name, l.job_id
     from mdm._limit_violations() l)
-  select n.name, count(v.job_id), string_agg(v.job_id::text, ', ' order by v.job_id) filter (where v.job_id <= n.tenth)
-  from (
-    select c.name, (
-      select max(t.job_id)
-      from (select v.job_id from violation v where v.name = c.name order by v.job_id limit 10) t) as tenth
-    from unnest(array[
-      'running_without_lease', 'pending_but_claimed', 'completed_at_wrong', 'pending_without_attempts_left',
-      'more_attempts_than_allowed', 'unregistered_kind', 'audit_row_missing', 'done_twice', 'lock_key_held_twice',
-      'limit_exceeded', 'asleep_in_vain', 'closing_job_without_batch', 'step_without_job']) c (name)) n
+  select n.name, count(v.job_id), nullif(array_to_string((array_agg(v.job_id order by v.job_id))[:10], ', '), '')
+  from unnest(array[
+    'running_without_lease', 'pending_but_claimed', 'completed_at_wrong', 'pending_without_attempts_left',
+    'more_attempts_than_allowed', 'unregistered_kind', 'audit_row_missing', 'done_twice', 'lock_key_held_twice',
+    'limit_exceeded', 'asleep_in_vain', 'closing_job_without_batch', 'step_without_job']) n (name)
   left join violation v on v.name = n.name
   group by n.name
   order by n.name;

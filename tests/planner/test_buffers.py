@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, LiteralString
 
@@ -412,3 +413,14 @@ def test_without_an_old_snapshot_only_busy_kinds_get_floors(make_database: Calla
     conn.execute("select pg_stat_force_next_flush()")
     survey(conn)
     assert floors(conn) == {f"kind {KIND}"}
+
+
+def test_many_violations_are_not_compared_with_each_other(make_database: Callable[[], Open]) -> None:
+    conn = make_database()()
+    fill(conn, "foreign", 500)
+    conn.execute("update mdm.aa_job set attempts = max_attempts")
+    with watching(conn) as watch:
+        found = conn.execute("select * from mdm.check_job_invariants() where violations > 0").fetchall()
+    assert found == [("pending_without_attempts_left", 500, "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    [plan] = [plan for plan in watch.plans if "CTE violation" in plan]
+    assert max(map(int, re.findall(r'"Actual Loops": (\d+)', plan))) < 500
