@@ -260,6 +260,9 @@ def test_finished_jobs_are_checked_together_and_only_the_uncommitted_one_fails(
             conn.execute(INSERT)
             ctx.finish(conn)
 
+    # While the completer is held back, nothing else may add to its inbox or settle a job.
+    monkeypatch.setattr("jobrunner.worker.claim.fetcher.UNSTARTED_SECONDS", 3600)
+    monkeypatch.setattr("jobrunner.worker.background.heartbeat.LONGEST_SECONDS", 3600)
     monkeypatch.setattr(completer.Completer, "turn", late_turn)
     monkeypatch.setattr(completer, "lease_states", counted)
     tally = drain(dsn, {KIND: handler}, concurrency=len(ids))
