@@ -75,6 +75,14 @@ def test_readme_counts_the_python_packages():
     assert (len(packages_installed_with("mdm-jobs")),) == pytest.approx(figures("Python"), rel=0.25)
 
 
+def test_readme_takes_its_table_of_speed_from_the_performance_page():
+    page = (ROOT / "docs/explanation/performance.md").read_text(encoding="utf-8")
+    section = README.split("\n## Performance\n")[1].split("\n## ")[0]
+    cells = re.findall(r"(?<=\| )\d[\d,.]*(?: \([\d.]+ to [\d.]+\))?(?= \|)", section)
+    assert cells
+    assert [cell for cell in cells if cell not in page] == []
+
+
 def test_calls_that_most_applications_need_exist():
     table = README.split("\n## What most applications need\n")[1].split("\n## ")[0].partition("\n| ")[2]
     calls = re.findall(r"`(?:@|raise )?(\w+\.[\w.]+|\w+Error)", table)
