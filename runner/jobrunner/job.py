@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, fields
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from inspect import isfunction
 from typing import Any, Final, NamedTuple, cast
@@ -34,6 +34,7 @@ __all__ = [
 # The step that has, for each wait's name, the number of statements which have committed with it.
 COMMITTED_WRITES: Final = "jobrunner.committed_writes"
 
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _decode: Final = json.JSONDecoder().raw_decode
 
 
@@ -243,8 +244,8 @@ def set_traits(handler: object, traits: Traits) -> None:
 def _instant(epoch_seconds: float) -> datetime:
     """Turn seconds since 1970 into a datetime in UTC, clamped to the range of datetime."""
     try:
-        return datetime.fromtimestamp(epoch_seconds, UTC)
-    except (OverflowError, ValueError):
+        return _EPOCH + timedelta(seconds=epoch_seconds)  # on Windows, fromtimestamp has a narrower range
+    except OverflowError:
         edge = datetime.min if epoch_seconds < 0 else datetime.max
         return edge.replace(tzinfo=UTC)
 
