@@ -63,6 +63,6 @@ class DirectoryStorage:
             path = (self._root / key).resolve()
         except (OSError, ValueError, RuntimeError) as error:
             raise ContentRefused(f"storage key {key!r} is not a path") from error
-        if not key or key.startswith("/") or path == self._root or not path.is_relative_to(self._root):
+        if not key or Path(key).anchor or path == self._root or not path.is_relative_to(self._root):
             raise ContentRefused(f"storage key {key!r} leads out of the storage")
         return path
