@@ -316,6 +316,16 @@ def test_session_opens_again_after_its_backend_was_ended(conn: Connection, opene
     assert session.run(ask("select 1")) == 1
 
 
+def test_transactions_begin_on_a_server_that_cannot_check_its_clients(opened: Open, monkeypatch) -> None:
+    # A server on Windows refuses every interval, with the same error as this one.
+    monkeypatch.setattr("jobrunner.db.session.CLIENT_CHECK", "set local client_connection_check_interval = -1")
+    session = opened()
+    for _ in range(2):
+        conn = session.begin(10)
+        assert value(conn, "show idle_in_transaction_session_timeout") == "10s"
+        conn.execute("commit")
+
+
 def test_severed_session_fails_at_once_and_reconnects(conn: Connection, opened: Open) -> None:
     session = opened()
     pid = session.connection().info.backend_pid
