@@ -15,6 +15,8 @@ declare
   c_owner constant oid := coalesce(
     (select p.proowner from pg_catalog.pg_proc p where p.oid = to_regprocedure('mdm._no_roles()')),
     to_regrole('mdm_owner'));
+  -- An installation that has lost aa_job is not a copy.
+  c_owned_table constant oid := coalesce(to_regclass('mdm.aa_job'), to_regclass('mdm.aa_schema_migration'));
   v_strange text;
   v_lost int;
   v_altered int;
@@ -32,6 +34,15 @@ begin
   if v_strange is not null then
     raise exception 'schema mdm has objects with names reserved for mdm jobs: %', v_strange
       using errcode = 'duplicate_table', hint = 'Rename them.';
+  end if;
+
+  -- Otherwise the installer would apply every migration again.
+  if c_revision >= c_first_revision
+    and to_regclass('mdm.aa_job') is not null
+    and to_regclass('mdm.aa_schema_migration') is null
+  then
+    raise exception 'schema mdm has lost table aa_schema_migration'
+      using errcode = 'undefined_table', hint = 'Restore the table from a backup.';
   end if;
 
   if c_revision is null
@@ -56,7 +67,7 @@ begin
     -- A tool changes many migrations. A single difference, or one in our own files, is an edit, which is refused.
     when v_altered > 1 and v_files = c_released then 'text'
     when current_setting('mdm.giving_up_roles', true) = 'on'
-      or c_owner is distinct from (select c.relowner from pg_catalog.pg_class c where c.oid = to_regclass('mdm.aa_job'))
+      or c_owner is distinct from (select c.relowner from pg_catalog.pg_class c where c.oid = c_owned_table)
       then 'owners'
     when v_lost > 0 then 'history'
     when exists (

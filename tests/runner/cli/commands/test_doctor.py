@@ -376,6 +376,7 @@ def test_doctor_names_other_roles_that_may_write_the_tables(fresh_dsn, connect):
         ("drop table mdm.aa_job_upkeep cascade", "table aa_job_upkeep", "restore a table from a backup"),
         # Functions use their row types, and the second is a stand-in.
         ("drop table mdm.aa_job_runner, mdm.aa_import cascade", "table aa_import, table aa_job_runner", "restore a"),
+        ("drop table mdm.aa_job cascade", "table aa_job", "restore a table from a backup"),
         ("drop function mdm.claim_job", "routine claim_job", "run `jobrunner migrate`"),
     ],
 )
@@ -393,3 +394,12 @@ def test_doctor_fails_for_every_login_if_a_table_or_function_is_lost(fresh_dsn, 
         assert (code, found in log, remedy in log) == (3, True, True), log
     else:
         assert examined(fresh_dsn)[0] == 0
+
+
+def test_migrate_repeats_no_migration_if_their_record_is_lost(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute("drop table mdm.aa_schema_migration")
+    code, _, log = run(fresh_dsn, "migrate")
+    assert code == 3
+    assert "has lost table aa_schema_migration [42P01]: Restore the table from a backup." in log
+    assert conn.execute("select to_regclass('mdm.aa_schema_migration')").fetchone() == (None,)
