@@ -15,7 +15,7 @@ declare
   c_owner constant oid := coalesce(
     (select p.proowner from pg_catalog.pg_proc p where p.oid = to_regprocedure('mdm._no_roles()')),
     to_regrole('mdm_owner'));
-  -- An installation that has lost aa_job is not a copy.
+  -- The table whose owner reveals a copy. If aa_job is lost, use another, so that the loss is not mistaken for a copy.
   c_owned_table constant oid := coalesce(to_regclass('mdm.aa_job'), to_regclass('mdm.aa_schema_migration'));
   v_strange text;
   v_lost int;
@@ -36,7 +36,7 @@ begin
       using errcode = 'duplicate_table', hint = 'Rename them.';
   end if;
 
-  -- Otherwise the installer would apply every migration again.
+  -- Refuse an installation that has lost its record of migrations, because the installer would apply them all again.
   if c_revision >= c_first_revision
     and to_regclass('mdm.aa_job') is not null
     and to_regclass('mdm.aa_schema_migration') is null
