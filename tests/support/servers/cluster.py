@@ -21,6 +21,7 @@ import pytest
 from psycopg import sql
 
 from devkit import devserver
+from devkit.devbinaries import debian_bin
 from devkit.devserver import Server
 from devkit.leftovers import SHM, prefix
 from jobrunner import schema
@@ -66,9 +67,9 @@ def make_base() -> Path:
     return Path(tempfile.mkdtemp(prefix=prefix(), dir=SHM if roomy else None))
 
 
-def has_pg_cron() -> bool:
-    """Whether the binaries that the tests run on come with pg_cron."""
-    major = devserver.find_bin().parent
+def has_pg_cron(binaries: Path) -> bool:
+    """Whether these binaries come with pg_cron."""
+    major = binaries.parent
     return any((major / "lib").glob("pg_cron.so")) or Path(f"/usr/lib/postgresql/{major.name}/lib/pg_cron.so").exists()
 
 
@@ -106,11 +107,11 @@ def vacuum_catalogs(dsn: str) -> None:
 
 
 @contextmanager
-def _server(files: Path | None, options: dict[str, str]) -> Iterator[Server]:
+def _server(files: Path | None, options: dict[str, str], binaries: Path | None = None) -> Iterator[Server]:
     base = make_base()
     if files is not None:
         subprocess.run(["cp", "-a", files, base], check=True)
-    server = devserver.start(base, options=options)
+    server = devserver.start(base, binaries, options)
     try:
         yield server
     finally:
@@ -130,6 +131,22 @@ def running_server(files: Path | None = None, *, migrated: bool = False, **optio
                 names = databases(conn)
             for name in names:
                 sql_coverage.add(server.dsn(name))
+
+
+@contextmanager
+def server_with_pg_cron() -> Iterator[Server]:
+    """A new server that runs pg_cron in its database `mdm`. The embedded server lacks it, so Debian's stands in."""
+    binaries = next((each for each in (devserver.find_bin(), debian_bin()) if each and has_pg_cron(each)), None)
+    if binaries is None:
+        missing("pg_cron", "no server here comes with it: apt-get install postgresql-15-cron")
+    options = {
+        "shared_preload_libraries": "pg_cron",
+        "cron.database_name": "mdm",
+        "cron.use_background_workers": "on",
+        "max_worker_processes": "20",
+    }
+    with _server(None, {**OPTIONS, **options}, binaries) as server:
+        yield server
 
 
 def crash(server: Server) -> None:

@@ -1,4 +1,4 @@
-"""The parts of the suite that bin/test runs."""
+"""The three tiers of the suite. CONTRIBUTING.md says which tests belong in each."""
 
 from collections import defaultdict
 from functools import cache
@@ -6,9 +6,8 @@ from itertools import count
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[1]
-# The tiers of tests that each part runs.
-PARTS = {"quick": {"quick"}, "newest": {"quick"}, "slow": {"slow"}, "release": {"quick", "slow", "release"}}
-# Every test below these paths is slow, unless it is marked `quick`.
+TIERS = ("quick", "slow", "release")
+# Every test below these paths is slow, unless it is marked `quick` or `release`.
 SLOW_PATHS = (
     "devkit",
     "docs",
@@ -38,9 +37,9 @@ def has_slow_path(file):
     return any(file.is_relative_to(TESTS / path) for path in SLOW_PATHS)
 
 
-def is_left_out(path, part):
-    """Return whether this is a file that the part need not import, because it runs none of its tests."""
-    if PARTS.get(part) != {"quick"} or not path.match("test_*.py"):
+def is_left_out(path, tier):
+    """Return whether this is a file that the tier need not import, because it runs none of its tests."""
+    if tier != "quick" or not path.match("test_*.py"):
         return False
     return has_slow_path(path) and "mark.quick" not in path.read_text(encoding="utf-8")
 
@@ -54,11 +53,11 @@ def tier_of(item, case):
     return "slow" if item.get_closest_marker("slow") or has_slow_path(item.path) else "quick"
 
 
-def split(items, part):
-    """Return the tests of a part, and the others."""
+def split(items, tier):
+    """Return the tests of a tier, and the others."""
     cases = defaultdict(count)
     chosen, others = [], []
     for item in items:
         case = next(cases[item.path, item.originalname])
-        (chosen if tier_of(item, case) in PARTS[part] else others).append(item)
+        (chosen if tier_of(item, case) == tier else others).append(item)
     return chosen, others
