@@ -81,3 +81,19 @@ def test_producer_does_not_cancel_or_lock_a_job_that_was_claimed_just_in_time(co
     assert result(waiting) == job_id
     finish(impatient, claimed)
     assert statuses(conn) == {"done": 1}
+
+
+def test_claim_does_not_start_a_job_that_it_has_chosen_and_then_cancelled(conn, session, other):
+    """The claim waits to audit an expired job. Meanwhile the other job of its batch expires too."""
+    make_kind(conn, KIND, expires_after="1h")
+    for minutes in (120, 30):
+        enqueue(conn, KIND, available_at=value(conn, "select now() - %s * interval '1 minute'", minutes))
+    other.execute("lock table mdm.aa_audit_log in share mode")
+    claiming = session()
+    claimed = background(claim, claiming, KIND, limit=2)
+    wait_until_blocked(conn, claiming, claimed)
+    make_kind(other, KIND, expires_after="1 minute")
+    other.commit()
+    assert result(claimed) == []
+    assert statuses(conn) == {"failed": 2}
+    assert violations(conn) == {}

@@ -252,6 +252,13 @@ def test_claim_job_of_some_tenants(conn: Connection) -> None:
     assert ids(claim(conn, tenant_ids=[tenants[0], None, tenants[2]], limit=5)) == [made[2], made[0]]
 
 
+def test_single_claims_for_several_tenants_go_by_age(conn: Connection) -> None:
+    one, two, unserved = (make_tenant(conn) for _ in range(3))
+    enqueue(conn, tenant_id=unserved, available_at=at(0))
+    made = [enqueue(conn, tenant_id=tenant, available_at=at(n + 1)) for n, tenant in enumerate([one, two, two, one])]
+    assert [claim_one(conn, tenant_ids=[one, two])["id"] for _ in made] == made
+
+
 def test_order_over_tenants_and_kinds(conn: Connection) -> None:
     tenants = [make_tenant(conn) for _ in range(3)]
     expected = []
@@ -424,6 +431,16 @@ def test_superseded_jobs_make_room_for_others(conn: Connection) -> None:
     others = [enqueue(conn) for _ in range(3)]
     assert ids(claim(conn, limit=3)) == others
     assert value(conn, "select count(*) from mdm.aa_job where last_error like 'superseded by %%'") == 5
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [("one", "two"), ("one", None), (None, "two")])
+def test_key_of_another_tenant_supersedes_nothing(conn: Connection, ours: str | None, theirs: str | None) -> None:
+    our_id, their_id = (name and make_tenant(conn, name) for name in (ours, theirs))
+    make_job(conn, "done", tenant_id=their_id, idempotency_key="k")
+    make_job(conn, "done", tenant_id=their_id, idempotency_key="k", on_conflict="update")
+    job_id = enqueue(conn, tenant_id=our_id, idempotency_key="k")
+    release(conn, claim_one(conn))
+    assert ids(claim(conn)) == [job_id]
 
 
 def test_superseded_isolated_job_hides_nothing(conn: Connection) -> None:

@@ -72,6 +72,17 @@ def test_job_of_a_gone_runner_is_recovered_after_a_minute(conn, runner):
     assert violations(conn) == {}
 
 
+def test_long_job_of_a_live_runner_keeps_its_stale_ttl_while_another_runner_is_gone(conn, runner):
+    enqueue(conn, KIND)
+    long_job = claim_one(conn, KIND, worker_id="witness")
+    age(conn, long_job["id"])
+    call(conn, "extend_jobs", job_ids=[long_job["id"]], lease_nos=[long_job["lease_no"]])
+    lost = running(conn)
+    disconnect(conn, runner)
+    assert recover_after(conn, 800) == {lost: "pending"}
+    assert recover_after(conn, 101) == {long_job["id"]: "pending"}
+
+
 def test_only_jobs_that_may_overlap_and_repeat_are_recovered_early(conn, runner, tenant):
     sensitive = sensitive_jobs(conn)
     limited = make_kind(conn, "limited", max_running=2, max_running_per_tenant=2)
