@@ -27,6 +27,7 @@ from factories.jobs import (
     violations,
 )
 from runnerkit import eventually
+from sessions import IMPATIENT
 
 Connect = Callable[..., Connection]
 
@@ -75,6 +76,22 @@ def test_only_this_tenant_is_erased_and_the_audit_trail_stays(conn: Connection, 
     assert purge(conn, tenant) == dict.fromkeys(counts, 0)
 
 
+@pytest.mark.parametrize("function", ["purge_tenant", "cancel_and_purge_tenant"])
+def test_purge_waits_for_no_row_of_another_tenant(conn: Connection, connect: Connect, function: str) -> None:
+    tenant, other = populate(conn, "first-secret"), populate(conn, "second-secret")
+    holder = connect(autocommit=False)
+    tables = """
+        select table_name
+        from information_schema.columns join information_schema.tables using (table_schema, table_name)
+        where table_schema = 'mdm' and table_type = 'BASE TABLE' and column_name = 'tenant_id'"""
+    for (name,) in conn.execute(tables).fetchall():
+        holder.execute(
+            sql.SQL("select from mdm.{} where tenant_id = %s for share").format(sql.Identifier(name)), [other]
+        )
+    call(connect(role="mdm_admin", options=IMPATIENT), function, tenant_id=tenant, reason="contract ended")
+    assert occurrences(conn, "first-secret") == 0
+
+
 @pytest.mark.parametrize("function", ["discard_job", "run_schedule"])
 def test_what_a_concurrent_transaction_adds_is_erased_too(conn: Connection, connect: Connect, function: str) -> None:
     tenant = populate(conn, "first-secret")
@@ -109,6 +126,7 @@ def test_a_read_only_audit_log_is_reported_with_the_grant(fresh_dsn: str, connec
     conn = connect(dsn=fresh_dsn)
     tenant = populate(conn, "first-secret")
     conn.execute("revoke update (payload) on mdm.aa_audit_log from mdm_owner")
+    assert purge(conn, make_tenant(conn))["audit_rows"] == 0, "a tenant without such rows needs no grant"
     with refused("MJ007", match="may not be changed") as raised:
         purge(conn, tenant)
     conn.execute(raised.value.diag.message_hint.partition(": ")[2])

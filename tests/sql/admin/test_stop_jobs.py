@@ -84,3 +84,11 @@ def test_stop_jobs_refuses_an_ambiguous_filter(
 ) -> None:
     with refused(sqlstate, match=message):
         outcomes(conn, job_filter, **parameters)
+
+
+def test_stop_jobs_finds_a_tenants_jobs_behind_the_backlog_of_another(conn: Connection) -> None:
+    ours, theirs = make_tenant(conn), make_tenant(conn)
+    flood = "insert into mdm.aa_job (job_kind, tenant_id, priority, max_attempts) select 'reindex', %s, 1, 1"
+    conn.execute(f"{flood} from generate_series(1, 20000)", [theirs])  # as many as one call reads
+    job_id = enqueue(conn, tenant_id=ours)
+    assert outcomes(conn, {"tenant_id": str(ours)}, limit=1) == {job_id: "would_stop"}

@@ -180,6 +180,13 @@ def test_delayed_job_keeps_its_strict_key_and_no_other(conn):
     assert parked(conn) == [behind]
 
 
+def test_refused_job_stands_aside_for_the_same_strict_key_of_another_tenant(conn):
+    make_kind(conn, "sync", strict_order=True)
+    bad = enqueue(conn, "sync", tenant_id=make_tenant(conn), lock_key="a", priority=1)
+    enqueue(conn, "sync", tenant_id=make_tenant(conn), lock_key="a")
+    assert play(conn, 4, bad.__eq__) == 1
+
+
 def test_other_jobs_of_a_refused_bulk_call_get_through(conn):
     call(conn, "describe_handler", job_kind="sync", queue=None, bulk_size=8)
     conn.execute("select setseed(0)")
@@ -280,15 +287,16 @@ def test_time_that_somebody_else_sets_is_neither_awaited_nor_undone(conn, connec
 
 
 def test_claim_reports_a_delay_that_ends_soon(conn):
-    def claim_in():
+    def claim_in(**parameters):
         with conn.transaction():
-            claim(conn, "sync")
+            claim(conn, "sync", **parameters)
             return json.loads(value(conn, "select current_setting('mdm.claim_rates')"))["sync"]["claim_in"]
 
     refuse_twice(conn)
     assert claim_in() is None
     wait(conn, 2)
     assert 30 < claim_in() < 90
+    assert claim_in(tenant_ids=[make_tenant(conn)]) is None
 
 
 def test_refusal_is_deleted_with_its_job(conn):

@@ -5,7 +5,20 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from factories.jobs import Connection, Row, call, claim, claim_one, enqueue, make_kind, release, value, violations
+from factories.jobs import (
+    Connection,
+    Row,
+    call,
+    claim,
+    claim_one,
+    enqueue,
+    ids,
+    make_kind,
+    make_tenant,
+    release,
+    value,
+    violations,
+)
 from runnerkit import eventually
 
 KIND = "held"
@@ -50,6 +63,21 @@ def test_cancelled_job_blocks_the_next_until_its_work_has_stopped(conn: Connecti
     else:
         conn.execute("update mdm.aa_job_runner set expires_at = now()")
     assert len(claim(conn, KIND, worker_id="w2")) == 1
+
+
+@pytest.mark.parametrize("limit", ["max_running_per_lock_key", "max_running_per_tenant"])
+def test_hold_of_another_tenant_neither_blocks_a_job_nor_is_blamed(conn: Connection, limit: str) -> None:
+    make_kind(conn, KIND, **{limit: 1})
+    key = "k" if limit == "max_running_per_lock_key" else None
+    theirs = enqueue(conn, KIND, tenant_id=make_tenant(conn), lock_key=key)
+    claim_one(conn, KIND)
+    sync(conn)
+    call(conn, "stop_job", job_id=theirs)
+    tenant = make_tenant(conn)
+    first, second = (enqueue(conn, KIND, tenant_id=tenant, lock_key=key) for _ in range(2))
+    assert ids(claim(conn, KIND, limit=2)) == [first]
+    blockers = "select array_agg(distinct o.blocker_id) from mdm.aa_job j, mdm._limit_obstacles(j) o where j.id = %s"
+    assert value(conn, blockers, second) == [first]
 
 
 def test_worker_that_never_syncs_gets_no_hold(conn: Connection, running: Row) -> None:

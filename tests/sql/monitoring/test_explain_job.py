@@ -32,6 +32,14 @@ def test_explain_job_names_the_place_in_the_queue(conn: Connection) -> None:
     assert reasons(conn, second) == {"behind others": "2 jobs of this kind are ahead of it"}
 
 
+def test_explain_job_counts_the_other_kinds_of_its_own_runners(conn: Connection) -> None:
+    ours, theirs = make_tenant(conn), make_tenant(conn)
+    announce(conn, kinds=["reindex", "index_sync"], tenant_ids=[ours])
+    announce(conn, runner_id="r2", tenant_ids=[theirs])
+    enqueue(conn, "index_sync", tenant_id=ours, priority=1)
+    assert reasons(conn, enqueue(conn, tenant_id=ours)) == {"behind others": "1 job of index_sync is ahead of it"}
+
+
 def test_explain_job_counts_to_a_thousand(conn: Connection) -> None:
     announce(conn)
     conn.execute(

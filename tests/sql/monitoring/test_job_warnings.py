@@ -165,6 +165,15 @@ def test_retries_across_tenants_are_one_warning_unless_more_jobs_succeed(conn, m
     assert warnings(monitor) == {}
 
 
+def test_successes_of_other_tenants_do_not_hide_a_tenants_retries(conn, monitor):
+    acme, other = make_tenant(conn, "acme"), make_tenant(conn, "other")
+    announce(conn)
+    fail_jobs(conn, 10, acme)
+    for _ in range(11):
+        make_job(conn, "done", tenant_id=other)
+    assert gauges(monitor) == [("retrying", acme, "reindex", 10)]
+
+
 def test_retry_jobs_ends_only_the_backoff_of_matching_jobs(conn, connect):
     admin, acme = connect(role="mdm_admin"), make_tenant(conn, "acme")
     fail_jobs(conn, 2, acme)

@@ -133,6 +133,16 @@ def test_bound_login_sees_only_the_workflows_of_its_tenants(conn, monitor):
     assert rows(monitor, "select * from mdm.v_job_audit where object_type = 'signal'") == []
 
 
+def test_timeline_does_not_name_the_sender_of_another_tenants_signal(conn, connect, monitor, tenant):
+    send(conn, "go", tenant_id=tenant)
+    parent = start_parent(conn, tenant_id=tenant)
+    wait(conn, parent, {"signal": "go"})
+    conn.execute("delete from mdm.aa_audit_log")  # as its retention does
+    send(connect(role="mdm_admin"), "go", tenant_id=make_tenant(conn))
+    [arrival] = [row for row in call(monitor, "job_timeline", job_id=parent["id"]) if row["event"] == "signal"]
+    assert arrival["actor"] is None
+
+
 def test_workflow_that_waits_after_a_retry_is_not_retrying(conn, monitor):
     for _ in range(10):
         fail(conn, start_parent(conn), retry_after=timedelta(0))

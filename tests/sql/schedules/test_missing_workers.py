@@ -133,7 +133,9 @@ def test_workers_of_another_tenant_do_not_count(conn):
     run_comes_due(conn)
     call(conn, "announce_runner", runner_id="theirs", kinds=[KIND], tenant_ids=[other])
     enqueue(conn, KIND, tenant_id=other)
-    finish(conn, claim_one(conn, KIND, tenant_ids=[other]))
+    theirs = claim_one(conn, KIND, tenant_ids=[other])
+    assert run_comes_due(conn) == 0
+    finish(conn, theirs)
     assert run_comes_due(conn) == 0
     call(conn, "announce_runner", runner_id="ours", kinds=[KIND], tenant_ids=[ours])
     assert tick(conn) == 1
