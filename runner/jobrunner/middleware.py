@@ -38,7 +38,35 @@ class Hook(NamedTuple):
 
     def enter(self, job: Job, ctx: Context, result: list[object]) -> Any:
         """Return its context manager. On leaving, the hook's `yield` gives what has been put in `result`."""
-        return (_async_manager if self.is_async else _manager)(self.function(job, ctx), result)
+        return _Ungrouping((_async_manager if self.is_async else _manager)(self.function(job, ctx), result))
+
+
+class _Ungrouping:
+    """A hook's context manager, plain or async, that sees the deciding member of a group of outcome exceptions.
+
+    If the hook lets that member pass, the whole group goes on: a workflow must know every error that has ended its run.
+    """
+
+    def __init__(self, manager: Any) -> None:
+        self._manager = manager
+
+    def __enter__(self) -> Any:
+        return self._manager.__enter__()
+
+    def __exit__(self, *raised: Any) -> Any:
+        return self._manager.__exit__(*_without_group(*raised))
+
+    async def __aenter__(self) -> Any:
+        return await self._manager.__aenter__()
+
+    async def __aexit__(self, *raised: Any) -> Any:
+        return await self._manager.__aexit__(*_without_group(*raised))
+
+
+def _without_group(error_class: object, error: BaseException | None, traceback: object) -> tuple[object, ...]:
+    if error is None or (member := ungrouped(error)) is error:
+        return error_class, error, traceback
+    return type(member), member, member.__traceback__
 
 
 class _Resumed:
