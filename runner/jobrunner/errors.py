@@ -18,6 +18,10 @@ BAD_ARGUMENT: Final = "MJ005"
 REFUSED: Final = "MJ006"
 NOT_ALLOWED: Final = "MJ007"
 
+# Two of the details that come with LEASE_LOST.
+ALREADY_ENDED: Final = "already ended by this lease"
+PURGED_ITSELF: Final = "purged by this transaction"
+
 NO_SCHEMA: Final = "3F000"  # PostgreSQL's own
 
 # As in mdm._cool_down_length.

@@ -29,6 +29,9 @@ begin
     perform mdm._raise('MJ004', format('tenant %s has running jobs: %s', p_tenant_id, v_running), null,
       format('Wait for them, or cancel them: jobrunner jobs stop --tenant %s', p_tenant_id));
   end if;
+  if jobs > 0 then  -- one of them may be the caller
+    perform pg_try_advisory_xact_lock_shared(mdm._purge_lock_class(), 0);
+  end if;
   for i in 1 .. jobs by c_chunk loop
     perform mdm._erase_jobs(v_ids[i : i + c_chunk - 1]);
   end loop;

@@ -1,5 +1,19 @@
 -- Locking jobs for the worker that holds their lease.
 
+-- A transaction that has purged a tenant holds this advisory lock in shared mode. A setting would not do, because a
+-- worker resets those before it completes a job. The lock only chooses the wording of an error, so it can do no harm
+-- that any login may take it.
+create or replace function mdm._purge_lock_class()
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select 1835298160;  -- mdmp in ASCII
+$$;
+
+comment on function mdm._purge_lock_class() is 'The first key of the advisory lock that marks a purge. Private.';
+
 -- The detail of the error says what happened to the lease.
 create or replace function mdm._raise_lease_lost(p_job_id bigint, p_lease_no bigint)
 returns void
@@ -8,6 +22,16 @@ as $$
 declare
   v_state text := mdm.lease_state(p_job_id, p_lease_no);
 begin
+  if v_state = 'gone' and exists (
+    select
+    from pg_catalog.pg_locks l
+    where l.locktype = 'advisory' and l.pid = pg_backend_pid() and l.classid = mdm._purge_lock_class())
+  then
+    perform mdm._raise('MJ001',
+      format('job %s has purged its own tenant, so it cannot commit: enqueue it without a tenant, and pass the tenant '
+        'as an argument', p_job_id),
+      'purged by this transaction', 'Roll back, and fail the job without a retry. The purge is then undone.');
+  end if;
   perform mdm._raise('MJ001', format('lease lost on job %s', coalesce(p_job_id::text, 'NULL')),
     case
       when v_state in ('gone', 'recovered', 'claimed again', 'stopped') then v_state
@@ -18,7 +42,8 @@ end
 $$;
 
 comment on function mdm._raise_lease_lost(bigint, bigint) is
-  'Raises MJ001, with the detail gone, recovered, claimed again, stopped or already ended by this lease. Private.';
+  'Raises MJ001, with the detail gone, recovered, claimed again, stopped, already ended by this lease or purged by '
+  'this transaction. Private.';
 
 -- For calls that only read. A handler may go on for long in their transaction, and a lock would shut out a cancellation
 -- until then. Whatever commits its work checks the lease again, under a lock.

@@ -14,7 +14,7 @@ from jobrunner import errors
 MEANINGS: Final[Mapping[str, tuple[str, str]]] = {
     "LEASE_LOST": (
         "The job is no longer running under this lease. The detail gives the reason: `already ended by this "
-        "lease`, `stopped`, `recovered`, `claimed again` or `gone`.",
+        "lease`, `stopped`, `recovered`, `claimed again`, `gone` or `purged by this transaction`.",
         "Roll back and stop working on the job. If you are retrying a commit whose response was lost, "
         "`already ended by this lease` means that it succeeded.",
     ),

@@ -20,6 +20,7 @@ class ServerError(NamedTuple):
     message: str = ""
     context: str = ""
     routine: str = ""  # the server's C function that raised it; unlike the message, it is never translated
+    detail: str = ""
 
     @property
     def is_refusal(self) -> bool:
@@ -31,17 +32,17 @@ class ServerError(NamedTuple):
 
 
 def server_error(error: BaseException) -> ServerError:
-    """Unwrap the error. Unlike the text of an ORM's exception, the result never quotes the statement's parameters."""
+    """Unwrap the error. Unlike the text of an ORM's exception, the message never quotes the statement's parameters."""
     cause: Any = error
     seen: set[int] = set()
     while cause is not None and id(cause) not in seen:
         seen.add(id(cause))
         if hasattr(cause, "diag"):  # psycopg and psycopg2
-            return _read(cause.diag, "sqlstate", "message_primary", "context", "source_function")
+            return _read(cause.diag, "sqlstate", "message_primary", "context", "source_function", "message_detail")
         if hasattr(cause, "sqlstate") and hasattr(cause, "context"):  # asyncpg
-            return _read(cause, "sqlstate", "message", "context", "server_source_function")
+            return _read(cause, "sqlstate", "message", "context", "server_source_function", "detail")
         if cause.args and isinstance(cause.args[0], Mapping):  # pg8000, which keeps the protocol's field codes
-            return ServerError(*(cause.args[0].get(code, "") for code in "CMWR"))
+            return ServerError(*(cause.args[0].get(code, "") for code in "CMWRD"))
         cause = cause.__cause__
     return ServerError()
 

@@ -18,14 +18,14 @@ from typing import Final
 import psycopg
 
 from jobrunner.db.backoff import Backoff, is_transient
-from jobrunner.db.call import first_line
+from jobrunner.db.call import first_line, lease_lost
 from jobrunner.db.connect_failures import is_login_refused
 from jobrunner.db.session import Session
 from jobrunner.db.session_state import lock_limit
 from jobrunner.errors import UNKNOWN_KIND
 from jobrunner.execution.attempt import UNCOMMITTED
 from jobrunner.execution.bulk import TIMEOUT_CODE
-from jobrunner.execution.outcome import Outcome, failed, released, write_failed
+from jobrunner.execution.outcome import Outcome, failed, outcome_of, released, write_failed
 from jobrunner.execution.refusals import PAUSE_SECONDS, Refusals
 from jobrunner.execution.workflows.waits import REFUSALS
 from jobrunner.execution.writes import Writes
@@ -226,6 +226,8 @@ class LoneCommits:
         """End the job, or return the pause before its statements are sent again."""
         job = pending.job
         error = failure.error
+        if failure.has_purged_job:
+            return self._end(pending, outcome_of(lease_lost(error)))
         if job.lease.is_lost or failure.cause is Cause.LEASE_LOST:
             self.report_lost(job)
             return None

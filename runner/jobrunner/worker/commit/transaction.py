@@ -21,7 +21,7 @@ from jobrunner.db.libpq import Statement
 from jobrunner.db.queries.worker import finish_job, finish_jobs_atomically, finish_or_wait
 from jobrunner.db.session import IS_READ_ONLY, READ_ONLY, CommitLost, Session
 from jobrunner.db.session_state import RUN_DEFERRED, completion_limits
-from jobrunner.errors import LEASE_LOST
+from jobrunner.errors import LEASE_LOST, PURGED_ITSELF
 from jobrunner.execution.refusals import Refusals
 from jobrunner.worker.commit.completer import Batch, steps_of
 from jobrunner.worker.leases import Finish, keys
@@ -58,6 +58,11 @@ class CommitFailure:
     error: psycopg.Error
     in_write: bool = False  # among the recorded statements and their deferred checks
     culprit: int | None = None  # the index of the job whose statement was running
+
+    @property
+    def has_purged_job(self) -> bool:
+        """Whether the writes have erased a job that was to commit with them. The rollback has brought it back."""
+        return self.error.sqlstate == LEASE_LOST and self.error.diag.message_detail == PURGED_ITSELF
 
 
 def commit(
