@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     import psycopg  # an application with another driver may have none
 
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 
 class InvalidSignal(ValueError, PermanentError):
@@ -72,6 +73,18 @@ class Chunk(Protocol):
         Args:
             result: The job's result.
         """
+
+
+class _Session(Protocol[T_co]):
+    """A connection or session. What its `close` returns tells a type checker whether it is asynchronous."""
+
+    def close(self) -> T_co: ...
+
+
+class _AwaitsFinish(Protocol):
+    """As the type of `self`, exempts an application's own context whose `finish` returns None from an overload."""
+
+    def finish(self, session: _Session[Awaitable[None]]) -> Awaitable[Any]: ...
 
 
 class Context(Protocol):
@@ -149,11 +162,21 @@ class Context(Protocol):
                     ...
         """
 
+    # The first overload also takes a session whose `close` has no annotation, which would match the second too.
+    @overload
+    def finish(self, session: _Session[None], result: object = None) -> Any: ...
+    @overload
+    def finish(
+        self: _AwaitsFinish, session: _Session[Awaitable[None]], result: object = None
+    ) -> Coroutine[Any, Any, Any]: ...
+    @overload
+    def finish(self, session: Any, result: object = None) -> Any: ...
     def finish(self, session: Any, result: object = None) -> Any:
         """Complete the job in your own transaction, so that one commit stores your writes and completes the job.
 
         If the lease is lost, your driver raises an error with SQLSTATE MJ001, which aborts the transaction. If a
-        trigger refuses the completion, the call keeps your writes and retries for 15 seconds before it raises.
+        trigger refuses the completion, the call keeps your writes and retries for 15 seconds before it raises. Make it
+        your last call on `ctx`. A successor from `continue_with()` is enqueued in the same transaction.
 
         Args:
             session: A session or connection, as for `Kind.enqueue`. Await the call if it is asynchronous.
@@ -288,12 +311,13 @@ class Context(Protocol):
 
         The new job has the same tenant and, unless you give it others, the same key, lock key and priority. The
         context, waiting parents, a schedule, own signals and cancellation follow it. The call is not awaited.
+        It must come before `finish()`.
 
         Args:
             job: A job from `Kind.new`.
 
         Raises:
-            RuntimeError: It was called before, or the caller is in a step or a chunk.
+            RuntimeError: It was called before, the caller is in a step or a chunk, or the job is already finished.
 
         Example:
             ctx.continue_with(subscription.new(customer, first_month=13))

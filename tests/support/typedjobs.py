@@ -156,6 +156,37 @@ async def workflow_async(ctx: AsyncContext, order_id: int) -> None:
     ctx.step("charge", print)  # wrong
 
 
+class Unannotated:
+    def close(self):  # type: ignore[no-untyped-def]
+        return None
+
+
+async def finish(
+    ctx: Context,
+    async_ctx: AsyncContext,
+    session: Session,
+    async_session: AsyncSession,
+    own: psycopg.AsyncConnection[tuple[int]],
+    anything: Any,
+    unknown: object,
+) -> None:
+    await ctx.finish(async_session, 7)
+    await async_ctx.finish(own, result=7)
+    await async_ctx.finish(anything)
+    await async_ctx.finish(unknown)
+    async_ctx.finish(session)
+    async_ctx.finish(anything)
+    async_ctx.finish(Unannotated())
+    ctx.finish(async_session)  # wrong
+    async_ctx.finish(async_session)  # wrong
+    async_ctx.finish(own, 7)  # wrong
+
+
+class OwnContext(Context):
+    def finish(self, session: object, result: object = None) -> None:
+        return None
+
+
 async def schedules(session: Session, async_session: AsyncSession, tenant: str) -> None:
     job = ship_order.options(tenant_id=tenant, lock_key="order:7").new(order_id=7)
     assert_type(jobs.create_tenant(session, tenant, name="Acme"), bool)

@@ -89,7 +89,9 @@ MAY_USE_ROLES: Final = """
 
 SAVEPOINT: Final = "savepoint mdm_completion"
 ROLLBACK_TO_SAVEPOINT: Final = f"rollback to {SAVEPOINT}"
-JOB: Final = " from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (id bigint, lease_no bigint, steps jsonb)"
+JOB: Final = """
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as j (
+      id bigint, lease_no bigint, steps jsonb, successor text)"""
 FINISH: Final = "select cast(mdm.finish_job(j.id, j.lease_no) as text)" + JOB
 # The steps are saved while the argument is computed, and so before the lease ends.
 SAVE_AND_FINISH: Final = (
@@ -99,6 +101,10 @@ SAVE_AND_FINISH: Final = (
       from jsonb_each_text(j.steps) s
       having count(mdm.save_step(j.id, j.lease_no, s.key, cast(s.value as jsonb))) >= 0)) as text)"""
     + JOB
+)
+# A function in FROM runs before the select list, and so before the lease ends.
+CONTINUE_AND_FINISH: Final = (
+    SAVE_AND_FINISH + " cross join lateral mdm.continue_job(j.id, j.lease_no, cast(j.successor as jsonb))"
 )
 
 # Returns a statement that sets again what has been set in this session. PostgreSQL does not list custom settings, so

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from enum import Enum, auto
-from functools import cache
+from functools import cache, partial
 from inspect import iscoroutinefunction
 from time import sleep
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from jobrunner.client.queries import CONTINUE
 from jobrunner.errors import Cancelled, Contradiction, PermanentError, WaitFailed
 from jobrunner.execution.coroutines import is_task_cancelled
+from jobrunner.execution.finish_calls import NOT_AWAITED, REPEATED, FinishCalls
 from jobrunner.execution.outcome import (
     DONE,
     DroppedResult,
@@ -40,6 +41,7 @@ from jobrunner.execution.workflows.steps import Steps, encode_progress
 from jobrunner.execution.workflows.task_state import current_step
 from jobrunner.execution.workflows.unawaited import Call, Unawaited
 from jobrunner.execution.workflows.waits import Saved, Wait
+from jobrunner.logs import event
 from jobrunner.payload.encoding import dump
 
 if TYPE_CHECKING:
@@ -112,6 +114,8 @@ class Attempt(ABC):
     has_used_connection = False
     early_finish = EarlyFinish.NONE
     _early_result: str | None = None
+    _finish_calls: FinishCalls | None = None
+    _recorded_at_finish = 0  # how many statements there were at the last call of finish()
     _connection: Any = None  # set once connection() has begun a transaction
     _in_chunk = False
     _is_ending = False  # the handler has failed, and only its running steps may go on
@@ -121,7 +125,7 @@ class Attempt(ABC):
     _unawaited: Unawaited | None = None
     _turn: asyncio.Lock | None = None  # concurrent waits go in the same order in every run
     _loading: asyncio.Lock | None = None  # concurrent steps read the history once
-    _has_successor = False
+    _successor: str | None = None  # as JSON; it is also one of the `writes`
     _has_unsaved_chunk = False  # a chunk outside any step, which every run would repeat
 
     # -- for the handler
@@ -185,9 +189,13 @@ class Attempt(ABC):
             self._note_finish(False)
         self._require_no_transaction("finish()")
         if self.writes is not None:
-            raise RuntimeError("finish() after write(): run those statements in your own session instead")
+            if self._successor is None or len(self.writes.statements) > 1:
+                raise RuntimeError("finish() after write(): run those statements in your own session instead")
+            self._refuse_repeated_writes()
+        self._recorded_at_finish = self._count_recorded()
         self._early_result = None if result is None else encode_result(result, self.logger)  # a logger takes time
-        return self._finish_in(session, self._early_result)
+        self._finish_calls = self._finish_calls or FinishCalls()
+        return self._finish_calls.make(partial(self._finish_in, session, self._early_result))
 
     def step(self, name: str, function: Callable[[], object], *, returns: Any = None) -> Any:
         return self.run_step(name, function, returns, in_coroutine=False)
@@ -205,10 +213,27 @@ class Attempt(ABC):
             raise without_retry(
                 TypeError("continue_with() takes a job from `new`: ctx.continue_with(renew.new(month=13))")
             )
-        if self._has_successor:
-            raise without_retry(RuntimeError("continue_with() was called twice: a job has one successor"))
-        self.write(CONTINUE, [*self._lease_key(), dump(job)])
-        self._has_successor = True
+        if self._successor is not None:
+            raise without_retry(
+                RuntimeError("continue_with() was called twice: a job has one successor, so call it once")
+            )
+        successor = dump(job)
+        params = [*self._lease_key(), successor]
+        with self._thread_lock():
+            self._require_unfinished("continue_with()")
+            if self._in_chunk:
+                raise RuntimeError(
+                    "continue_with() inside a chunk would outlast its rollback: call it before the chunk"
+                )
+            if current_step():
+                raise without_retry(
+                    RuntimeError(
+                        "continue_with() inside a step: a later attempt would skip the step, and lose the successor; "
+                        "call it after the step"
+                    )
+                )
+            self.write(CONTINUE, params)
+            self._successor = successor
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         self._store_progress(encode_progress(done, total, note))
@@ -258,7 +283,7 @@ class Attempt(ABC):
 
         async def run(pending: Call) -> Any:
             self._refuse_forgotten(await self._get_unawaited().start(pending))
-            self._refuse_wait_in_step()
+            self._refuse_wait_in_step(wait.call)
             is_first = self._turn is None
             self._turn = self._turn or asyncio.Lock()
             async with self._turn:
@@ -267,18 +292,18 @@ class Attempt(ABC):
                     await asyncio.sleep(0)  # the other tasks begin, whether or not the history had to be read
                 while self._has_running_step():
                     await asyncio.sleep(STEP_POLL_SECONDS)
-                self._check_wait()
+                self._check_wait(wait.call)
                 history.use_name(wait.name)
                 return await self._serve_wait_async(wait)
 
         if in_coroutine or self._is_on_event_loop:
             return run(self._get_unawaited().add(wait.name, is_wait=True))
-        self._refuse_wait_in_step()
+        self._refuse_wait_in_step(wait.call)
         if self._unawaited is not None:
             self._refuse_forgotten(self._unawaited.forgotten_wait())
         while self._has_running_step():
             sleep(STEP_POLL_SECONDS)
-        self._check_wait()
+        self._check_wait(wait.call)
         self._complete_history()
         history.use_name(wait.name)
         return self._serve_wait(wait)
@@ -328,6 +353,8 @@ class Attempt(ABC):
         Further calls are refused: the handler has returned, but a thread that it started may live on.
         """
         self._is_closed = True
+        if self._finish_calls is not None:
+            outcome = self._review_finish_calls(self._finish_calls, outcome)
         if self.forced_outcome is not None:
             return self._overrule(outcome, self.forced_outcome)
         if self.saved_history is not None and outcome.verdict is Verdict.DONE:
@@ -346,6 +373,15 @@ class Attempt(ABC):
         if outcome is not DONE and not isinstance(outcome.result, DroppedResult):
             self._note_late(outcome if outcome.result is None else failed(LATE_RESULT))
         return DONE if self._early_result is None else Outcome(Verdict.DONE, result=self._early_result)
+
+    def _review_finish_calls(self, calls: FinishCalls, outcome: Outcome) -> Outcome:
+        if calls.unawaited:  # a runner lets the job end as it would, because a retry would repeat the writes
+            event(logging.ERROR, "finish_not_awaited", **(self.logger.extra or {}), error=NOT_AWAITED)
+            if self._is_in_test and outcome.error is None:
+                self.forced_outcome = Outcome(Verdict.FAILED, NOT_AWAITED, retryable=False)
+        if calls.is_repeat(outcome.error):
+            return replace(outcome, text=f"{type(outcome.error).__name__}: {REPEATED}")
+        return replace(outcome, retryable=False) if calls.has_purged_job(outcome.error) else outcome
 
     def _overrule(self, outcome: Outcome, forced: Outcome) -> Outcome:
         if outcome.error is None:
@@ -366,12 +402,20 @@ class Attempt(ABC):
     # -- the rules
 
     def _checked_store(self, name: str, text: str | None) -> str | None:
+        if self._has_finished_in_step(text):
+            return text
         self._check_step()
         return self._store_step(name, text)
 
     async def _checked_store_async(self, name: str, text: str | None) -> str | None:
+        if self._has_finished_in_step(text):
+            return text
         self._check_step()
         return await self._store_step_async(name, text)
+
+    def _has_finished_in_step(self, text: str | None) -> bool:
+        """Such a step is not saved. Either the job is done, or its writes were rolled back and must run again."""
+        return text is not None and self.early_finish in _FINISHED
 
     def _check_step(self) -> None:
         """Every attempt would meet the job's transaction again, whereas a chunk may be another thread's."""
@@ -382,32 +426,32 @@ class Attempt(ABC):
                 without_retry(error)
             raise
 
-    def _refuse_wait_in_step(self) -> None:
-        self._require_unfinished("wait()")
+    def _refuse_wait_in_step(self, what: str) -> None:
+        self._require_unfinished(what)
         if current_step():
             raise without_retry(
-                RuntimeError("wait() inside a step: call it in the handler itself, which saves its outcome too")
+                RuntimeError(f"{what} inside a step: call it in the handler itself, which saves its outcome too")
             )
 
     def _has_running_step(self) -> bool:
         return self._steps is not None and self._steps.is_running and not self.cancelled
 
-    def _check_wait(self) -> None:
+    def _check_wait(self, what: str) -> None:
         """Refuse a wait after anything that the next run would write again."""
-        self._require_unfinished("wait()")
+        self._require_unfinished(what)
         if self._connection is not None or self._in_chunk:
             raise without_retry(
                 RuntimeError(
-                    "wait() inside a transaction of the job, which every later run would repeat: "
+                    f"{what} inside a transaction of the job, from {self._opener}, which every later run would repeat: "
                     "before a wait, use ctx.write(), which can also call mdm.enqueue_jobs, or a chunk inside ctx.step()"
                 )
             )
         if self._has_unsaved_chunk:
             raise PermanentError(
-                "wait() after a chunk, which every later run would repeat: put the chunk in ctx.step()"
+                f"{what} after a chunk, which every later run would repeat: put the chunk in ctx.step()"
             )
-        if self._has_successor:
-            raise PermanentError("wait() after continue_with(): return from the handler, and wait in the new job")
+        if self._successor is not None:
+            raise PermanentError(f"{what} after continue_with(): return from the handler, and wait in the new job")
         self.raise_if_cancelled()
 
     def _refuse_forgotten(self, forgotten: Call | None) -> None:
@@ -455,7 +499,7 @@ class Attempt(ABC):
         """Return the wait's result, or end the run."""
         history = self._get_history()
         with self._thread_lock():
-            self._require_unfinished("wait()")  # another thread's wait may have come first
+            self._require_unfinished(wait.call)  # another thread's wait may have come first
             try:
                 outcomes = history.outcomes(wait)
                 if history.has_committed(wait, self.writes):
@@ -505,7 +549,21 @@ class Attempt(ABC):
             self._get_history().refuse_skipped()
 
     def _note_finish(self, accepted: bool) -> None:
-        self.early_finish = EarlyFinish.ACCEPTED if accepted else EarlyFinish.FAILED
+        with self._thread_lock():
+            if accepted and self._count_recorded() != self._recorded_at_finish:
+                raise RuntimeError(
+                    "write() or continue_with() while finish() was running, so it would be lost: "
+                    "make finish() the handler's last call on ctx"
+                )
+            self.early_finish = EarlyFinish.ACCEPTED if accepted else EarlyFinish.FAILED
+
+    def _count_recorded(self) -> int:
+        return 0 if self.writes is None else len(self.writes.statements)
+
+    @property
+    def _opener(self) -> str:
+        """The call that has begun the job's open transaction."""
+        return "chunk()" if self._in_chunk else "connection()"
 
     def _borrow_connection(self, what: str) -> None:
         self._require_no_transaction(what)
@@ -519,7 +577,8 @@ class Attempt(ABC):
     def _require_no_transaction(self, what: str) -> None:
         self._require_unfinished(what)
         if self._connection is not None or self._in_chunk:
-            raise RuntimeError(f"{what} inside another transaction of the job: use one at a time")
+            remedy = "end the chunk first" if self._in_chunk else "that stays open to the end, so use chunk() instead"
+            raise RuntimeError(f"{what} inside another transaction of the job, from {self._opener}: {remedy}")
         self.raise_if_cancelled()
 
     def _require_unfinished(self, what: str) -> None:
@@ -529,7 +588,10 @@ class Attempt(ABC):
             raise RuntimeError(RETURNED.format(what))
         self._require_running(what)
         if self.early_finish in _FINISHED:
-            raise RuntimeError(f"{what} after the transaction that finished the job")
+            finisher = "chunk.finish()" if self._finish_calls is None else "finish()"
+            raise RuntimeError(
+                f"{what} after the transaction that finished the job: make {finisher} the handler's last call on ctx"
+            )
 
     def _may_step_finish(self) -> bool:
         step = current_step()
@@ -558,6 +620,11 @@ class Attempt(ABC):
     def _is_on_event_loop(self) -> bool:
         """Whether the caller runs on the loop of async handlers."""
 
+    @property
+    def _is_in_test(self) -> bool:
+        """Whether a mistake that a runner only logs is to fail the job."""
+        return False
+
     @abstractmethod
     def _begin(self) -> Any:
         """Begin the job's transaction, and return its connection."""
@@ -581,7 +648,7 @@ class Attempt(ABC):
 
     @abstractmethod
     def _finish_in(self, session: Any, result: str | None) -> Any:
-        """Finish the job in the application's transaction, and report to `_note_finish`."""
+        """Finish the job and enqueue any successor in the application's transaction, and report to `_note_finish`."""
 
     @abstractmethod
     def _store_step(self, name: str, text: str | None) -> str | None:

@@ -23,14 +23,23 @@ class Completion:
     """Runs the statement that finishes a job, under a savepoint that keeps the application's writes.
 
     After a refusal the transaction stays aborted until the next try, so every error that reaches the handler leaves it
-    aborted. `report` receives True once the server has accepted the completion, and False while it has not.
+    aborted. `report` receives True once the server has accepted the completion, and False while it has not. An error
+    with one of the `final_sqlstates` is raised at once.
     """
 
-    def __init__(self, transaction: Any, sql: LiteralString, document: str, report: Callable[[bool], None]) -> None:
+    def __init__(
+        self,
+        transaction: Any,
+        sql: LiteralString,
+        document: str,
+        report: Callable[[bool], None],
+        final_sqlstates: tuple[str, ...] = (),
+    ) -> None:
         self._transaction = transaction
         self._sql: Final = sql
         self._document = document
         self._report = report
+        self._final_sqlstates = final_sqlstates
 
     def run(self, refusals: Refusals | None, *, may_block: bool) -> Any:
         """Finish the job. Returns an awaitable for an asynchronous driver.
@@ -45,7 +54,7 @@ class Completion:
                 try:
                     return self._finish()
                 except Exception as error:
-                    if not (refusals and may_block and self._can_roll_back() and refusals.pause_after(error)):
+                    if not (refusals and may_block and self._may_retry(error) and refusals.pause_after(error)):
                         raise
                 execute(self._transaction, ROLLBACK_TO_SAVEPOINT)
 
@@ -57,7 +66,7 @@ class Completion:
                     await self._finish()
                     return
                 except Exception as error:
-                    if not (refusals and self._can_roll_back() and await refusals.pause_after_async(error)):
+                    if not (refusals and self._may_retry(error) and await refusals.pause_after_async(error)):
                         raise
                 await execute(self._transaction, ROLLBACK_TO_SAVEPOINT)
 
@@ -65,8 +74,10 @@ class Completion:
         self._report(False)
         return query(self._transaction, self._sql, self._document, lambda rows: self._report(True))
 
-    def _can_roll_back(self) -> bool:
-        return not is_pipelined(self._transaction)  # in a pipeline, the error aborts the rollback too
+    def _may_retry(self, error: Exception) -> bool:
+        if is_pipelined(self._transaction):  # the error aborts the rollback too
+            return False
+        return not server_error(error).sqlstate.startswith(self._final_sqlstates)
 
     @contextmanager
     def _requiring_transaction(self) -> Iterator[None]:

@@ -48,6 +48,7 @@ class FakeContext:
 
     logger: Final[logging.LoggerAdapter[logging.Logger]] = LOGGER
     stopping = False
+    _is_test = True
 
     def __init__(
         self, transaction: Any = None, *, cancelled: bool = False, signals: Mapping[str, Any] | None = None
@@ -125,6 +126,8 @@ class _SingleUse(DirectAttempt):
 
 class InlineContext(FakeContext):
     """The context of `Kind.run`. It asks for the connection only if the handler does, because there may be none."""
+
+    _is_test = False
 
     def __init__(self, get_transaction: Callable[[], Any]) -> None:
         super().__init__()

@@ -32,6 +32,7 @@ class Caller(Protocol):
 
     cancelled: bool
     stopping: bool
+    _is_test: bool
 
     def _get_transaction(self) -> Any:
         """Return the caller's connection or session, or None."""
@@ -76,6 +77,10 @@ class InlineAttempt(Attempt):
     @property
     def logger(self) -> logging.LoggerAdapter[logging.Logger]:
         return LOGGER
+
+    @property
+    def _is_in_test(self) -> bool:
+        return self.caller._is_test
 
     # -- for the executor
 

@@ -13,7 +13,18 @@ from enum import Enum
 from time import monotonic
 from typing import Any, Final, TypeVar
 
-from jobrunner.errors import Contradiction, PayloadError, PermanentError, RateLimited, RetryLater, Snooze, ungrouped
+from jobrunner.errors import (
+    PURGED_ITSELF,
+    Contradiction,
+    LeaseLost,
+    PayloadError,
+    PermanentError,
+    RateLimited,
+    RetryLater,
+    Snooze,
+    ungrouped,
+)
+from jobrunner.execution.finish_calls import is_unawaited_finish
 from jobrunner.execution.tracebacks import clear_locals, describe
 from jobrunner.execution.unfinished import raise_if_unfinished
 from jobrunner.job import Context, Handler, Job
@@ -151,6 +162,9 @@ async def await_result(handler: Awaitable[object]) -> object:
     """Await an async handler, and any coroutine that it returns: after `return work()`, the work is yet to be done."""
     result = await handler
     while inspect.iscoroutine(result):
+        if is_unawaited_finish(result):
+            result.close()
+            return None
         result = await result
     return result
 
@@ -201,13 +215,19 @@ def outcome_of(error: BaseException) -> Outcome:
     return Outcome(
         Verdict.FAILED,
         clean(f"{type(error).__name__}: {message}"),
-        retryable=isinstance(error, PayloadError) or not (isinstance(error, PermanentError) or NO_RETRY in vars(error)),
+        retryable=_is_retryable(error),
         after_seconds=error.seconds if isinstance(error, RetryLater) else None,
         where=where,
         traceback=clean(traceback.rstrip()[-TRACEBACK_CHARACTERS:]) if traceback and not on_purpose else None,
         error=error,
         needs_repair=isinstance(error, Contradiction),
     )
+
+
+def _is_retryable(error: BaseException) -> bool:
+    if isinstance(error, LeaseLost):
+        return error.detail != PURGED_ITSELF
+    return isinstance(error, PayloadError) or not (isinstance(error, PermanentError) or NO_RETRY in vars(error))
 
 
 def encode_result(result: object, logger: logging.LoggerAdapter[logging.Logger]) -> str | None:

@@ -69,6 +69,11 @@ class Wait:
             without_retry(error)
             raise
 
+    @property
+    def call(self) -> str:
+        """The method that the handler has called, for an error message."""
+        return "sleep()" if not self.is_list and is_sleep(self.items[0]) else "wait()"
+
     def result(self, saved: list[Saved]) -> Any:
         """Return what the call returns. Raises WaitFailed unless every outcome that counts is done."""
         if self.until == "first":
