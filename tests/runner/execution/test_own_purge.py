@@ -100,6 +100,7 @@ REFUSED = [
 ]
 
 
+@pytest.mark.quick(every=3)
 @pytest.mark.parametrize("close", REFUSED)
 def test_purge_that_cannot_commit_is_dead_at_once(conn, connect, dsn, tenant, close):
     job_id, other_id = (enqueue(conn, kind, tenant_id=tenant) for kind in (KIND, "other"))
