@@ -21,12 +21,37 @@ HANDLER_LOGGER: Final = "jobrunner.handler"
 
 COLOURS: Final = {logging.DEBUG: 2, logging.WARNING: 33, logging.ERROR: 31}  # grey, yellow, red
 
+# At INFO, these log the URLs of their requests, which can hold signatures and tokens. Each is the topmost logger of its
+# library, so that it overrides no level of the application's.
+HTTP_CLIENT_LOGGERS: Final = (
+    "anthropic",
+    "azure",
+    "elastic_transport",
+    "elasticsearch",
+    "googleapiclient",
+    "httpx",
+    "httpx2",
+    "openai",
+    "opensearch",
+    "slack_sdk",
+    "stripe",
+    "twilio",
+    "urllib3",
+    "urllib3_future",
+)
+
 _TRACEPARENT: Final = re.compile(r'"traceparent": ?"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}')
 _RUNNER_ID: Final = re.compile(r"[^/\s]+/(\d+)/[0-9a-f]{8}-[0-9a-f-]{27}")
 _PLAIN: Final = re.compile(r"[\w.:/@+*-]+")
 _RECORD_ATTRIBUTES: Final = frozenset({*vars(logging.LogRecord("", 0, "", 0, "", None, None)), "message", "asctime"})
 _LINE_KEYS: Final = frozenset({"time", "level", "event", "message", "traceback"})
 _guarded: Final[list[tuple[list[logging.Handler], int]]] = []  # the runner's handlers and level, during `guarded`
+
+
+class TracedRow(ClaimedRow):
+    """The row of a job whose span has begun. Only its propagator could have read the trace's ID from its context."""
+
+    trace_id: str | None = None
 
 
 def event(level: int, name: str, *, exc_info: Any = None, **fields: Any) -> None:
@@ -53,12 +78,12 @@ def job_fields(row: ClaimedRow) -> dict[str, Any]:
         "tenant_id": row.tenant_id or "-",
         "worker_id": row.claimed_by,
         "attempt": row.attempts,
-        "trace_id": trace_id(row.context),
+        "trace_id": row.trace_id if isinstance(row, TracedRow) else trace_id(row.context),
     }
 
 
 def trace_id(context: str | None) -> str | None:
-    """The trace that a job belongs to: out of the W3C traceparent in its context, if there is one."""
+    """Return the trace of a job that has no span here, if its context has a W3C traceparent."""
     found = _TRACEPARENT.search(context) if context else None
     return found[1] if found else None
 
@@ -224,6 +249,14 @@ def kept() -> Iterator[None]:
             root = logging.getLogger()
             if not root.handlers and root.level == logging.WARNING:
                 root.setLevel(max(level, logging.INFO))  # the debug lines of libraries can hold payloads
+                quiet_http_clients(root.level)
+
+
+def quiet_http_clients(root_level: int) -> None:
+    """Keep request logs off although the runner gives the root logger this level. The application's levels stay."""
+    if root_level < logging.WARNING:
+        for client in map(logging.getLogger, HTTP_CLIENT_LOGGERS):
+            client.setLevel(client.level or logging.WARNING)
 
 
 @contextmanager

@@ -21,7 +21,7 @@ from jobrunner.celery.routing import OTHER_QUEUES, place_of_queue
 from jobrunner.celery.task_logs import name_task_lines
 from jobrunner.db.connect import Target
 from jobrunner.job import Handler, QueuePlace, traits_of
-from jobrunner.logs import event, fields_in_messages, logger
+from jobrunner.logs import event, fields_in_messages, logger, quiet_http_clients
 from jobrunner.selection import queue_of
 from jobrunner.worker.config import RunnerConfig
 
@@ -164,6 +164,8 @@ def _set_up_logging(app: Any) -> None:
     if any(
         each.receivers for each in (signals.setup_logging, signals.after_setup_logger, signals.after_setup_task_logger)
     ):
+        if not signals.setup_logging.receivers:  # Celery will give the root logger this level
+            quiet_http_clients(level)
         app.log.setup_logging_subsystem(level)
         return
     of_tasks = logging.getLogger("celery.task")

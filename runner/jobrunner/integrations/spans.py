@@ -6,9 +6,11 @@ import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from typing import Protocol
 
 from jobrunner.execution.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
+from jobrunner.logs import TracedRow
 
 try:
     from opentelemetry import context, propagate, trace
@@ -18,14 +20,21 @@ else:
     INSTALLED = True
 
 
+class Claim(Protocol):
+    """Holds the row from which a job's log lines take their fields."""
+
+    row: ClaimedRow
+
+
 def tracing() -> bool:
     """Return whether spans are collected. The check is slow, so a runner makes it once."""
     return INSTALLED and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
 @contextmanager
-def job_span(row: ClaimedRow) -> Iterator[Callable[[Outcome], None]]:
-    """Open a span below the `traceparent` in the job's context, and yield the function that records the outcome."""
+def job_span(job: Claim) -> Iterator[Callable[[Outcome], None]]:
+    """Open a span below the producer's, and yield the function that records the outcome."""
+    row = job.row
     with (
         _producer_context(row),
         trace.get_tracer("jobrunner").start_as_current_span(
@@ -34,21 +43,36 @@ def job_span(row: ClaimedRow) -> Iterator[Callable[[Outcome], None]]:
             attributes={**_attributes(row), "messaging.message.id": str(row.id), "mdm_jobs.attempt": row.attempts},
         ) as span,
     ):
+        _note_trace(job, span.get_span_context())
         yield partial(_record, span)
 
 
 @contextmanager
-def call_span(rows: Sequence[ClaimedRow]) -> Iterator[Callable[[Outcome], None]]:
+def call_span(call: Claim, jobs: Sequence[Claim]) -> Iterator[Callable[[Outcome], None]]:
     """Do the same for one call of a bulk handler. A span has only one parent, so this one links to its producers."""
-    producers = [(row, trace.get_current_span(_extract(row)).get_span_context()) for row in rows if row.context]
+    rows = [job.row for job in jobs]
+    producers = [(job, trace.get_current_span(_extract(job.row)).get_span_context()) for job in jobs if job.row.context]
+    linked = [(job, producer) for job, producer in producers if producer.is_valid]
     with trace.get_tracer("jobrunner").start_as_current_span(
         f"process {rows[0].job_kind}",
         context=context.Context(),
         kind=trace.SpanKind.CONSUMER,
         attributes={**_attributes(rows[0]), "messaging.batch.message_count": len(rows)},
-        links=[trace.Link(span, {"messaging.message.id": str(row.id)}) for row, span in producers if span.is_valid],
+        links=[trace.Link(producer, {"messaging.message.id": str(job.row.id)}) for job, producer in linked],
     ) as span:
+        for each in (call, *jobs):
+            _note_trace(each, span.get_span_context())
+        for job, producer in linked:  # a job's own lines belong to the request that enqueued it
+            _note_trace(job, producer)
         yield partial(_record, span)
+
+
+def _note_trace(job: Claim, span: trace.SpanContext) -> None:
+    """Put the trace's ID into the job's log lines, including those that another thread writes after the span."""
+    if span.is_valid:
+        row = TracedRow(*job.row)
+        row.trace_id = trace.format_trace_id(span.trace_id)
+        job.row = row
 
 
 def _attributes(row: ClaimedRow) -> dict[str, str]:

@@ -80,7 +80,7 @@ class BulkExecutor:
         return None
 
     def _span(self, lease: BulkLease) -> AbstractContextManager[Callable[[Outcome], None]]:
-        return call_span([job.row for job in lease.jobs]) if self._tracing else nullcontext(lambda outcome: None)
+        return call_span(lease, lease.jobs) if self._tracing else nullcontext(lambda outcome: None)
 
     def _complete(self, lease: BulkLease, bisection: Bisection[Lease], end: Callable[[], BulkResult]) -> None:
         """Commit the call, and end its jobs or plan their next call. The timeout applies until the commit is over."""

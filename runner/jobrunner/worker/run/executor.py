@@ -61,7 +61,7 @@ class Executor:
 
         wait_for = partial(self._runtime.event_loop.wait_for_job, lease)
         if self._tracing:
-            with job_span(lease.row) as record:
+            with job_span(lease) as record:
                 outcome = run_handler(handler, load, context, wait_for)
                 record(context.forced_outcome or outcome)
         else:  # even an empty context manager shows in the profile of short jobs
@@ -77,7 +77,7 @@ class Executor:
             await self._bulk.run_async(lease, session)
             return
         context = self._begin(lease, session)
-        with job_span(lease.row) if self._tracing else NO_SPAN as record:
+        with job_span(lease) if self._tracing else NO_SPAN as record:
             outcome = await self._runtime.event_loop.run_job(lease, self._await_handler(lease, context))
             record(context.forced_outcome or outcome)
         if isinstance(outcome.error, asyncio.CancelledError) and self._runtime.event_loop.is_cancelled_by_owner:
