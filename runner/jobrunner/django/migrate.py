@@ -8,6 +8,7 @@ from importlib.util import find_spec
 from typing import Any, Final
 
 from django.apps import apps
+from django.conf import settings
 from django.core.management import CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models.signals import post_migrate
@@ -28,12 +29,19 @@ DRIVER_NOTE: Final = (
 
 def install_queue(*, using: str, **signal: Any) -> None:
     """Install the schema and register the kinds. It runs before the project's migrations, so they can enqueue."""
+    if _is_in_customer_schema(connections[using]):
+        return
     if using != config().database:
         if using == DEFAULT_DB_ALIAS:
             _say(f"The job queue is in another database: also run `{manage_py().deploy}`", **signal)
         return
     if connections[using].vendor == "postgresql" and not _install(may_defer=True, **signal):
         post_migrate.connect(_install_deferred, sender=_last_app())
+
+
+def _is_in_customer_schema(connection: Any) -> bool:
+    """django-tenants runs `migrate` at each sign-up, in a web process that may have old code and few privileges."""
+    return getattr(connection, "schema_name", None) not in (None, getattr(settings, "PUBLIC_SCHEMA_NAME", "public"))
 
 
 def _install_deferred(**signal: Any) -> None:
