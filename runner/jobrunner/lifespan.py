@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import functools
 import inspect
 import sys
 import threading
@@ -15,7 +14,8 @@ from typing import Any, Final
 
 from jobrunner.errors import JobrunnerError
 from jobrunner.job import traits_of
-from jobrunner.platforms import SIGNAL_CHECK_SECONDS, new_event_loop
+from jobrunner.platforms import SIGNAL_CHECK_SECONDS
+from jobrunner.shared_loop import shared_loop
 
 USAGE: Final = "@jobs.lifespan takes a function without parameters that yields once, where the jobs are to run"
 
@@ -269,12 +269,9 @@ def _describe(error: BaseException) -> str:
     return ": ".join(filter(None, (type(error).__name__, str(error).partition("\n")[0])))
 
 
-@functools.cache
 def _background_loop() -> asyncio.AbstractEventLoop:
     """Return the loop for async hooks that synchronous code opens, such as a test."""
-    loop = new_event_loop()
-    threading.Thread(target=loop.run_forever, name="lifespan", daemon=True).start()
-    return loop
+    return shared_loop().loop
 
 
 def _uncancellable() -> Future[None]:

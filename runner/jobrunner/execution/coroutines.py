@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from collections.abc import Coroutine
+import os
+from collections.abc import Awaitable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from jobrunner.platforms import run_coroutine
+from jobrunner.shared_loop import shared_loop
 
 T = TypeVar("T")
 
@@ -36,3 +38,24 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
         return run_coroutine(coroutine)
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(contextvars.copy_context().run, run_coroutine, coroutine).result()
+
+
+def run_test_job(job: Awaitable[T], *, uses_django: bool, hook_loop: asyncio.AbstractEventLoop | None = None) -> T:
+    """Run an async job for a synchronous test helper. All such jobs get the same event loop, as in a runner."""
+    if not uses_django:  # what a hook has opened may be tied to the loop's own thread
+        return shared_loop().run(job, in_this_thread=hook_loop is None)
+    # Django's queries must come back to this thread, which has the transaction. Only async_to_sync arranges that.
+    from asgiref.sync import SyncToAsync, async_to_sync
+
+    async def run() -> T:
+        return await job
+
+    # It has no argument for the loop, but returns to that of an enclosing sync_to_async, as in an async test.
+    caller = SyncToAsync.threadlocal
+    outer = getattr(caller, "main_event_loop", None)
+    caller.main_event_loop = hook_loop or (outer if outer and outer.is_running() else shared_loop().loop)
+    caller.main_event_loop_pid = os.getpid()
+    try:
+        return async_to_sync(run)()
+    finally:
+        caller.main_event_loop = outer

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from inspect import isawaitable
 from typing import Any, Final
 from uuid import UUID
 
 from jobrunner.client.default import DefaultConnection, awaited
 from jobrunner.errors import Contradiction, PermanentError
-from jobrunner.execution.coroutines import run_blocking, running_loop
+from jobrunner.execution.coroutines import run_blocking, run_test_job, running_loop
 from jobrunner.execution.inline import Caller, InlineAttempt
 from jobrunner.execution.outcome import to_json
 from jobrunner.execution.workflows.waits import Item, Saved, Wait, is_sleep
@@ -43,6 +44,7 @@ class DirectAttempt(InlineAttempt):
         super().__init__(caller, is_job=is_job)
         self.handlers: dict[str, Callable[[], Handler]] = parent.handlers if parent else {}
         self._shared: dict[tuple[str, str], Saved] = parent._shared if parent else {}  # by idempotency key
+        self._is_test: bool = parent._is_test if parent else is_job  # `Kind.run` also serves production
         self.tenant_id: UUID | None = None
         self._run_child = run_child
         self._cause: Exception | None = None
@@ -52,7 +54,7 @@ class DirectAttempt(InlineAttempt):
 
     def _serve_wait(self, wait: Wait) -> Any:
         try:
-            self._run(wait, _blocking).send(None)  # with `_blocking`, the coroutine never yields
+            self._run(wait, partial(_blocking, is_test=self._is_test)).send(None)  # this way it never yields
         except StopIteration as ended:
             return ended.value
 
@@ -133,12 +135,15 @@ class DirectAttempt(InlineAttempt):
             return {"status": "no_result", "error": str(error)}
 
 
-async def _blocking(function: Callable[[], Any]) -> Any:
+async def _blocking(function: Callable[[], Any], *, is_test: bool) -> Any:
     """Serve a plain handler, whose child may be async."""
     answer = function()
     if not isawaitable(answer):
         return answer
-    if DefaultConnection.of_framework is None or running_loop() is not None:
+    uses_django = DefaultConnection.of_framework is not None and running_loop() is None
+    if is_test:
+        return run_test_job(answer, uses_django=uses_django)
+    if not uses_django:
         return run_blocking(awaited(answer))
     from asgiref.sync import async_to_sync  # Django's queries must come back to this thread, which has the transaction
 

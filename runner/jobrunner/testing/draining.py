@@ -13,7 +13,7 @@ from jobrunner.client.default import awaited, is_django
 from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, END_WAIT, SKIP_COOL_DOWNS, SKIP_DELAYS
 from jobrunner.client.transaction import execute, query
 from jobrunner.execution.bulk import Bisection, bulk_of
-from jobrunner.execution.coroutines import run_blocking
+from jobrunner.execution.coroutines import run_test_job
 from jobrunner.execution.excused import release_after_hook
 from jobrunner.execution.outcome import Verdict
 from jobrunner.job import Handler, Job
@@ -22,7 +22,7 @@ from jobrunner.middleware import original_error
 from jobrunner.payload.encoding import dump
 from jobrunner.testing.claimed import Claimed, ClaimedCall
 from jobrunner.testing.delays import SkippedDelays
-from jobrunner.testing.lifespans import beside_resources, opened, opened_async
+from jobrunner.testing.lifespans import beside_resources, loop_of_resources, opened, opened_async
 
 in_eager_job: Final = contextvars.ContextVar("in_eager_job", default=False)  # the one variable that a job inherits
 
@@ -113,13 +113,11 @@ class Drain:
         return self._ran
 
     def _wait_for(self, handler: Coroutine[Any, Any, None]) -> None:
-        handler = beside_resources(self._handlers.values(), handler)
-        if is_django(self._transaction):  # its ORM calls must come back to this thread, which has the transaction
-            from asgiref.sync import async_to_sync
-
-            async_to_sync(awaited)(handler)
-        else:
-            run_blocking(handler)
+        run_test_job(
+            beside_resources(self._handlers.values(), handler),
+            uses_django=is_django(self._transaction),
+            hook_loop=loop_of_resources(self._handlers.values()),
+        )
 
     # -- claims
 

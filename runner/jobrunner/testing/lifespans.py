@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from jobrunner.execution.coroutines import running_loop
 from jobrunner.job import Handler
 from jobrunner.lifespan import Hook, hooks_of, lifespans_of
+from jobrunner.shared_loop import keeps_running
 
 T = TypeVar("T")
 
@@ -64,15 +65,21 @@ def call_within(handler: Handler, call: Callable[[], Any], transaction: object) 
 
 def beside_resources(handlers: Iterable[Handler], running: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
     """Move an async handler to the loop of its open hooks, because a client or pool needs that."""
-    hook = _open_elsewhere(handlers)
-    loop = hook.loop if hook else None
-    if loop is None or not loop.is_running():  # it could not run the handler now
+    loop = loop_of_resources(handlers)
+    if loop is None:
         return running
 
     async def moved() -> T:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(running, loop))
 
     return moved()
+
+
+def loop_of_resources(handlers: Iterable[Handler]) -> asyncio.AbstractEventLoop | None:
+    """Return the loop of the open async hooks, unless it is the caller's or could not run a handler now."""
+    hook = _open_elsewhere(handlers)
+    loop = hook.loop if hook else None
+    return loop if loop and keeps_running(loop) else None
 
 
 def _open_elsewhere(handlers: Iterable[Handler]) -> Hook | None:
