@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
+from urllib.parse import parse_qs
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from jobrunner.db.connect_failures import remedy_for
+from jobrunner.db.parameters import has_ports, url_dsn
 from jobrunner.errors import ConnectError, UsageError
 
 # A URL whose password ends too early: libpq would take the rest of it for the host or port, and name it in its error.
-CUT_PASSWORD: Final = re.compile(r"\w+://[^?]*[@/][^?]*@")
+CUT_PASSWORD: Final = re.compile(r"[\w+]+://[^?]*[@/][^?]*@")
+URL: Final = re.compile(
+    r"postgres(?:ql)?(?P<driver>\+\w+)?://(?P<address>(?:[^@/]*@)?[^?]*)\??(?P<query>.*)", re.DOTALL
+)
 # The variables that name a database. libpq reads the others (PGPASSWORD, PGSSLMODE ...) by itself.
 PG_VARIABLES: Final = {
     "PGSERVICE": "service",
@@ -42,20 +48,35 @@ def resolve_dsn(option: str | None, environ: Mapping[str, str]) -> str:
 
 
 def checked_dsn(dsn: str, source: str) -> str:
-    """Return the DSN without surrounding white space or SQLAlchemy's driver name. Raises UsageError if invalid."""
-    dsn = re.sub(r"^(postgres(?:ql)?)\+\w+://", r"\1://", dsn.lstrip("\ufeff").strip())
+    """Return a connection string for libpq, given one or the text of a SQLAlchemy URL. Raises UsageError."""
+    dsn = dsn.lstrip("\ufeff").strip()
     remedy = "use postgresql://user@host/database or 'host=... dbname=...'"
     if not dsn:
         raise UsageError(f"{source} is empty: {remedy}")
-    try:
-        conninfo_to_dict(dsn)
-    except (psycopg.Error, UnicodeError):
-        raise UsageError(f"{source} is not a connection string: {remedy}") from None
     if CUT_PASSWORD.match(dsn):
         raise UsageError(
             f"{source} has more than one @, or one after a /: in a password, write %40 for @ and %2F for /"
         )
+    try:
+        dsn = _translated(dsn, source)
+        conninfo_to_dict(dsn)
+    except (psycopg.Error, ValueError):
+        raise UsageError(f"{source} is not a connection string: {remedy}") from None
     return dsn
+
+
+def _translated(dsn: str, source: str) -> str:
+    """Translate a SQLAlchemy URL. One that names no driver is left to libpq, if libpq understands it."""
+    url = URL.fullmatch(dsn)
+    if url is None:
+        return dsn
+    if not url["driver"] and not has_ports(parse_qs(url["query"]).get("host", ())):
+        with suppress(psycopg.Error):
+            conninfo_to_dict(dsn)
+            return dsn
+    address = conninfo_to_dict(f"postgresql://{url['address']}")
+    query = parse_qs(url["query"].rstrip("&"), strict_parsing=True, errors="strict")
+    return url_dsn(address, query, source, may_have_driver_options=bool(url["driver"]))
 
 
 def connect_error(error: psycopg.Error) -> ConnectError:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import re
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, closing
 from typing import Any
@@ -16,13 +15,12 @@ try:
 except ModuleNotFoundError as missing:
     missing.add_note("To install the schema or run jobs, install mdm-jobs again without --no-deps.")
     raise
-from psycopg.conninfo import make_conninfo
-from psycopg.pq import Conninfo
 
 from jobrunner import schema
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import checked_dsn, connect_error, resolve_dsn
+from jobrunner.db.parameters import url_dsn
 from jobrunner.db.session import Session
 from jobrunner.deploy.django_setup import is_set_up, with_fresh_connections
 from jobrunner.deploy.installation import find_installation
@@ -43,28 +41,7 @@ def dsn_of(given: Any) -> str:
         return checked_dsn(str(url), "dsn")
     if url.get_backend_name() != "postgresql":
         raise UsageError(f"jobs need PostgreSQL, but the URL is for {url.get_backend_name()}")
-    query = {key: ",".join(values) for key, values in url.normalized_query.items()}
-    address = url.translate_connect_args(username="user", database="dbname")
-    query |= _hosts_and_ports(url.normalized_query.get("host", ()))
-    return libpq_dsn({"sslmode": query.get("ssl"), **address, **query})  # asyncpg calls it ssl
-
-
-def _hosts_and_ports(addresses: Iterable[str]) -> dict[str, str]:
-    """Turn SQLAlchemy's ?host=a:5432&host=b:5433 into the two lists that libpq takes. Empty if none has a port."""
-    hosts = []
-    ports = []
-    for address in addresses:
-        found = re.fullmatch(r"([^:/,]*):([0-9]+)", address)
-        hosts.append(found[1] if found else address)
-        ports.append(found[2] if found else "")
-    return {"host": ",".join(hosts), "port": ",".join(ports)} if any(ports) else {}
-
-
-def libpq_dsn(parameters: Mapping[str, Any]) -> str:
-    """Build a connection string from a framework's parameters, without those that only its driver knows."""
-    keywords = {option.keyword.decode() for option in Conninfo.get_defaults()}
-    dsn = make_conninfo(**{key: value for key, value in parameters.items() if key in keywords})
-    return dsn or "postgresql://"
+    return url_dsn(url.translate_connect_args(username="user", database="dbname"), url.normalized_query, "dsn")
 
 
 def install(dsn: str, handlers: Mapping[str, Handler], *, no_roles: bool | None) -> list[Registered]:

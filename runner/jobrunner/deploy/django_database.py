@@ -12,6 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from jobrunner.client.default import DefaultConnection
 from jobrunner.db.connect import Target, detect
+from jobrunner.db.parameters import libpq_dsn
 from jobrunner.db.queries.process import database_identity
 from jobrunner.db.session import Session
 from jobrunner.logs import event
@@ -39,8 +40,6 @@ def warn_of_other_database(target: Target) -> None:
 
 
 def _django_dsns() -> list[str]:
-    from jobrunner.deploy.api import libpq_dsn  # imports yoyo, which other runners do not need
-
     app_connection = DefaultConnection.of_framework
     try:
         connections = [app_connection()] if app_connection else import_module("django.db").connections.all()

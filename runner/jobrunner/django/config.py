@@ -67,7 +67,7 @@ def connection() -> Any:
 
 def dsn() -> str:
     """Return the connection string of that database. During tests it names the test database."""
-    from jobrunner.deploy.api import libpq_dsn
+    from jobrunner.db.parameters import libpq_dsn
 
     parameters = connection().get_connection_params()
     if role := connection().settings_dict["OPTIONS"].get("assume_role"):
