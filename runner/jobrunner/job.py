@@ -208,6 +208,7 @@ class Traits:
     kind_queue: str | None = None  # the label that --queues selects
     kind_bulk: Bulk | None = None
     kind_lifespans: Sequence[Any] = ()  # each a `lifespan.Lifespan`
+    unannotated_on_death: str | None = None  # the kind of its `on_death` handler, if that gets `dead` as a dict
     needs: Need | None = None
     cleanup_seconds: float | None = None  # how long it may take to stop after a cancellation
 

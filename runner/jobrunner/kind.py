@@ -27,7 +27,7 @@ from typing import (
 
 from jobrunner.client.default import DefaultConnection, advise_migration, awaited, is_database_handle, is_django
 from jobrunner.client.transaction import ENQUEUE, ENQUEUE_MANY, on_error, query
-from jobrunner.job import DESCRIBED, PAYLOAD_HANDLERS, Context, Handler, Job
+from jobrunner.job import DESCRIBED, PAYLOAD_HANDLERS, Context, Handler, Job, Traits, set_traits
 from jobrunner.middleware import Errors, Hook, retry_only, surround
 from jobrunner.payload.encoding import dump
 from jobrunner.payload.parameters import Parameters
@@ -188,8 +188,9 @@ class Kind(Generic[Q, R]):
         job gets one only if its kind has the setting `react_to_cancel`.
 
         Args:
-            function: A function with the parameter `dead`, a `DeadJob`. It becomes a kind in the same queue. To choose
-                its name or settings, pass a `Kind`: put `@jobs.handler(...)` below this decorator.
+            function: A function with the parameter `dead: DeadJob`. Without the annotation it gets a dict, and a
+                deployment warns of that. It becomes a kind in the same queue. To choose its name or settings, pass a
+                `Kind`: put `@jobs.handler(...)` below this decorator.
 
         Raises:
             TypeError: The function does not take `dead`, or needs other arguments.
@@ -363,6 +364,9 @@ class Kind(Generic[Q, R]):
         run = surround(self.job_kind, call, hooks, is_async=inspect.iscoroutinefunction(function))
         if not hooks and "job" not in parameters.given:
             PAYLOAD_HANDLERS.add(run)
+        reaction = self._reaction()
+        if reaction and reaction._parameters.is_unannotated("dead"):
+            set_traits(run, Traits(unannotated_on_death=reaction.job_kind))
         return self._marked(run)
 
     def _marked(self, run: Handler) -> Handler:

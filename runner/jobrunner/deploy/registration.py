@@ -38,8 +38,10 @@ MESSAGES: Final = {
     "schedule_name_taken": "not scheduled, because a schedule of jobs.schedules has its name: drop that one, and run"
     " `jobrunner kinds --register --overwrite`",
     "superseded": "not applied, because newer code has registered it: to roll back, run `jobrunner kinds --register`",
+    "unannotated": "{value}, its on_death handler, will get a dict: annotate it with `dead: DeadJob`, or with"
+    " `dead: dict` to keep the dict",
 }
-WARNINGS: Final = ("superseded", "schedule_name_taken", "left_behind")
+WARNINGS: Final = ("superseded", "schedule_name_taken", "left_behind", "unannotated")
 
 
 class Registered(NamedTuple):
@@ -53,10 +55,12 @@ class RegisteredLimit(Registered):
     """What registration did to a shared limit, whose name is in `kind`."""
 
 
-def log_outcome(entry: Registered, level: int = logging.INFO) -> None:
+def log_outcome(entry: Registered) -> None:
     """Log what registration did, unless that was nothing."""
     if entry.outcome == "unchanged":
         return
+    is_warning = any(MESSAGES[each].format(value="") in entry.outcome for each in WARNINGS)
+    level = logging.WARNING if is_warning else logging.INFO
     if isinstance(entry, RegisteredLimit):
         event(level, "shared_limit_settings", shared_limit=entry.kind, outcome=reworded(entry.outcome))
     else:
@@ -99,8 +103,7 @@ def register_at_start(
             return
         raise
     for entry in declared:
-        is_warning = any(MESSAGES[each].format(value="") in entry.outcome for each in WARNINGS)
-        log_outcome(entry, logging.WARNING if is_warning else logging.INFO)
+        log_outcome(entry)
     if declared:
         for kind, outcome in _refused(session, handlers):
             event(logging.WARNING, "kind_settings", job_kind=kind, outcome=outcome)
@@ -124,6 +127,8 @@ def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> li
         if all(outcome != "superseded" for outcome, _, _ in rows):
             bulk_size = traits.kind_bulk.size if traits.kind_bulk else None
             session.run(describe_handler(job_kind=kind, queue=traits.kind_queue, bulk_size=bulk_size))
+        if traits.unannotated_on_death:
+            rows = [*rows, ("unannotated", None, traits.unannotated_on_death)]
         found.append(Registered(kind, _in_words(rows, declared)))
     return found
 

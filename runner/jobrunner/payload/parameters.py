@@ -67,6 +67,11 @@ class Parameters:
         """Return whether the payload only fits as that of a batch callback."""
         return "batch" in self._needed and "batch" not in payload
 
+    def is_unannotated(self, key: str) -> bool:
+        """Return whether a parameter gets this key of the payload, but has no annotation to restore it from."""
+        name = key if key in self._known else self._rest
+        return bool(name) and name not in self._annotations
+
     def resolve(self) -> None:
         """Evaluate all annotations. Raises UsageError for a name that is not defined at run time."""
         try:
