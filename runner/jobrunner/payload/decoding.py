@@ -7,7 +7,7 @@ from collections import abc
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
-from datetime import date, time
+from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
@@ -31,6 +31,7 @@ from typing import (
 from uuid import UUID
 
 from jobrunner.payload.encoding import SCALARS, dump, pydantic_adapter
+from jobrunner.payload.timedeltas import from_iso
 
 COLLECTIONS: Final[dict[Any, type]] = {
     **dict.fromkeys((list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
@@ -122,6 +123,8 @@ class Decoder:
             return self._dataclass(hint, value, field)
         if issubclass(base, PurePath):
             return _built(base, field, lambda: base(value))
+        if issubclass(base, timedelta):
+            return _built(base, field, lambda: from_iso(base, value))
         if isinstance(value, list) and issubclass(base, tuple):
             return self._tuple(hint, value, field)
         if isinstance(value, list) and base in COLLECTIONS:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import json
 import re
 from dataclasses import fields, is_dataclass
-from datetime import date, time
+from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, Final
 from uuid import UUID
+
+from jobrunner.payload.timedeltas import to_iso
 
 SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 LAZY_STRINGS: Final = ("__proxy__", "LazyString")  # the lazy translations of Django and Flask-Babel
@@ -67,6 +69,8 @@ class Encoder:
         self.needs_annotation = True
         if isinstance(value, set | frozenset):
             return sorted((self._plain(each) for each in value), key=_encode)
+        if isinstance(value, timedelta):
+            return to_iso(value)
         if isinstance(value, PurePath):
             return str(value)
         if hasattr(value, "__get_pydantic_core_schema__"):

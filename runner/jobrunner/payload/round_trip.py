@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
-from datetime import date, time
+from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Final, NamedTuple
@@ -42,7 +42,11 @@ def check(hint: Any, value: Any, field: str) -> Checked:
     except (TypeError, ValueError) as error:
         refusal = (TypeError if isinstance(error, TypeError) else ValueError)(f"{field}: {error}")
     else:
-        return Checked(value) if tried.warning is None else _by_pydantic(hint, value, field) or tried
+        if tried.warning is not None:
+            return _by_pydantic(hint, value, field) or tried
+        # Under pydantic's annotation, a timedelta keeps pydantic's form, which the jobs of waiting workflows have too.
+        has_own_form = uses_pydantic(hint) and any(isinstance(part, timedelta) for part in _parts(value))
+        return (_by_pydantic(hint, value, field) if has_own_form else None) or Checked(value)
     if checked := _by_pydantic(hint, value, field):
         return checked
     raise refusal
