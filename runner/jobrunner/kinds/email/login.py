@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import smtplib
 from base64 import b64encode
+from contextlib import suppress
+from typing import Final
 
 from jobrunner.kinds.email.mail import LoginRefused, MailUnavailable
 from jobrunner.kinds.email.settings import PASSWORD, TLS, TOKEN_FILE, USER, SmtpSettings
+
+PASSWORD_MECHANISMS: Final = ("CRAM-MD5", "PLAIN", "LOGIN")  # in smtplib's order
+CHALLENGE: Final = 334
+UNKNOWN_MECHANISM: Final = 504
 
 
 def log_in(smtp: smtplib.SMTP, settings: SmtpSettings) -> None:
@@ -23,21 +29,29 @@ def log_in(smtp: smtplib.SMTP, settings: SmtpSettings) -> None:
         else:
             _send_password(smtp, mechanisms, settings.user, settings.password or "")
     except smtplib.SMTPAuthenticationError as error:
-        if not 200 <= error.smtp_code <= 299:
-            secret = PASSWORD if settings.token is None else TOKEN_FILE
-            encrypt = f", and whether the server needs {TLS}=starttls" if settings.tls == "none" else ""
-            raise LoginRefused(f"{type(error).__name__}: {error}: check {USER} and {secret}{encrypt}") from error
+        raise LoginRefused(f"{type(error).__name__}: {error}: {_advice(settings, str(error))}") from error
+
+
+def _advice(settings: SmtpSettings, reply: str) -> str:
+    """Name the settings that may have caused a refusal."""
+    if settings.token is None and "basic authentication" in reply.lower():  # the words of Microsoft 365
+        return f"the provider does not accept passwords for this account: set {TOKEN_FILE} instead of {PASSWORD}"
+    encrypt = f", and whether the server needs {TLS}=starttls" if settings.tls == "none" else ""
+    return f"check {USER} and {PASSWORD if settings.token is None else TOKEN_FILE}{encrypt}"
 
 
 def _send_token(smtp: smtplib.SMTP, user: str, token: str) -> None:
-    # A challenge describes a refused token. The server sends its final reply after an empty line.
-    _authenticate(smtp, "XOAUTH2 " + _base64(f"user={user}\x01auth=Bearer {token}\x01\x01"), "")
+    code, text = smtp.docmd("AUTH", "XOAUTH2 " + _base64(f"user={user}\x01auth=Bearer {token}\x01\x01"))
+    if code == CHALLENGE:  # it describes a refused token. The final reply follows an empty line, or the server hangs up
+        with suppress(smtplib.SMTPServerDisconnected):
+            code, text = smtp.docmd("")
+    _require_success(code, text)
 
 
 def _send_password(smtp: smtplib.SMTP, mechanisms: list[str], user: str, password: str) -> None:
     """smtplib can only send ASCII, but RFC 4616 allows UTF-8."""
-    if (user + password).isascii() and {"CRAM-MD5", "PLAIN", "LOGIN"}.intersection(mechanisms):
-        smtp.login(user, password)
+    if (user + password).isascii() and set(PASSWORD_MECHANISMS).intersection(mechanisms):
+        _try_each(smtp, [each for each in PASSWORD_MECHANISMS if each in mechanisms], user, password)
     elif "PLAIN" in mechanisms:
         _authenticate(smtp, "PLAIN " + _base64(f"\0{user}\0{password}"))
     elif "LOGIN" in mechanisms:
@@ -50,13 +64,37 @@ def _send_password(smtp: smtplib.SMTP, mechanisms: list[str], user: str, passwor
         raise MailUnavailable(f"the mail server offers only {', '.join(mechanisms)}, so {PASSWORD} cannot be used")
 
 
+def _try_each(smtp: smtplib.SMTP, mechanisms: list[str], user: str, password: str) -> None:
+    """Try the mechanisms in turn, because servers offer some that they cannot use. Raise the first refusal.
+
+    smtplib would do the same, but raise the last error, which is a lost connection if the server hangs up.
+    """
+    errors: list[OSError] = []
+    for mechanism in mechanisms:
+        smtp.esmtp_features["auth"] = mechanism
+        try:
+            smtp.login(user, password)
+        except OSError as error:  # that includes the errors of smtplib
+            if isinstance(error, smtplib.SMTPAuthenticationError) and error.smtp_code // 100 == 2:
+                return
+            errors.append(error)
+        else:
+            return
+    refusals = [each for each in errors if isinstance(each, smtplib.SMTPAuthenticationError)]
+    raise min(refusals, key=lambda each: each.smtp_code == UNKNOWN_MECHANISM, default=errors[0])
+
+
 def _authenticate(smtp: smtplib.SMTP, command: str, *responses: str) -> None:
     """Send AUTH, and answer the server's challenges in turn."""
     code, text = smtp.docmd("AUTH", command)
     for response in responses:
-        if code == 334:
+        if code == CHALLENGE:
             code, text = smtp.docmd(_base64(response))
-    if code != 235:
+    _require_success(code, text)
+
+
+def _require_success(code: int, text: bytes) -> None:
+    if code // 100 != 2:
         raise smtplib.SMTPAuthenticationError(code, text)
 
 
