@@ -1,5 +1,6 @@
--- Registers the built-in kinds. An email's body is redacted in views and the audit log. Existing rows keep the
--- operators' settings; only their functions are updated. The engine calls this too, if the rows have been lost.
+-- Registers the built-in kinds. An email's body and unsubscribe URL are redacted in views and the audit log. Existing
+-- rows keep the operators' settings; only their functions are updated. The engine calls this too, if the rows have been
+-- lost.
 --
 -- Mails, webhooks and scans are fair kinds of one priority, so they take turns, and a backlog of one holds up neither
 -- the others nor another tenant. Imports and reindexes share a priority too, and take turns by giving way.
@@ -12,7 +13,8 @@ begin
     tenant_required, fair, redact, step_function, cleanup_function)
   values
     ('email_send', 'Send an email through the provider',
-      '30 s', '24 h', 16, 50, '5 min', '720 h', 'full', true, true, '{text,html}', null, 'mdm.settle_emails'),
+      '30 s', '24 h', 16, 50, '5 min', '720 h', 'full', true, true, '{text,html,unsubscribe_url}', null,
+      'mdm.settle_emails'),
     ('bulk_import', 'Validate and commit the rows of an import',
       '60 s', '6 h', 5, 120, '60 min', '720 h', 'full', true, true, '{}', null, 'mdm.settle_imports'),
     ('reindex', 'Rebuild the search vectors of a tenant and type',

@@ -4,3 +4,4 @@
 \ir ../migrations/kinds_0003_import_lock.sql
 \ir ../migrations/kinds_0004_import_state.sql
 \ir ../migrations/kinds_0005_webhook_gone.sql
+\ir ../migrations/kinds_0006_unsubscribe_url.sql

@@ -97,7 +97,8 @@ def test_built_in_kinds_have_the_specified_settings(conn: Connection, expected: 
     )
     assert found == expected
     assert (row["jitter"], row["retention_dlq"], row["retention_failed"]) == (0.1, None, None)
-    assert (row["enabled"], row["redact"]) == (True, ["text", "html"] if row["job_kind"] == "email_send" else [])
+    assert row["enabled"]
+    assert row["redact"] == (["text", "html", "unsubscribe_url"] if row["job_kind"] == "email_send" else [])
 
 
 def test_there_are_eight_kinds(conn: Connection) -> None:

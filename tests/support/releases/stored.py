@@ -99,8 +99,15 @@ def lost_rows(before, after):
         (table, row)
         for table, old_rows in before.items()
         for row in old_rows
-        if not any(row.items() <= new.items() for new in after.get(table, ()))
+        if not any(_upgraded(table, row).items() <= new.items() for new in after.get(table, ()))
     ]
+
+
+def _upgraded(table, row):
+    """Return a row as an upgrade must leave it."""
+    if table == "aa_job_kind" and row["job_kind"] == "email_send" and "unsubscribe_url" not in row["redact"]:
+        return row | {"redact": [*row["redact"], "unsubscribe_url"]}
+    return row
 
 
 @contextmanager

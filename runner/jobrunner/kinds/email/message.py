@@ -10,12 +10,12 @@ from email.policy import SMTP
 from typing import Any, Final
 
 from jobrunner.errors import PermanentError
-from jobrunner.kinds.email.headers import address_header, text_header
+from jobrunner.kinds.email.headers import Header, address_header, text_header
 from jobrunner.kinds.email.mail import Mail
 
 # Not every server accepts 8-bit messages.
 POLICY: Final = SMTP.clone(cte_type="7bit")
-KEYS: Final = {"to", "subject", "text", "html", "reply_to"}
+KEYS: Final = {"to", "subject", "text", "html", "reply_to", "unsubscribe_url"}
 MAX_RECIPIENTS: Final = 100
 MAX_HEADER_CHARACTERS: Final = 900
 MAX_ADDRESS_CHARACTERS: Final = 254
@@ -26,16 +26,21 @@ ATOM: Final = r"[A-Za-z0-9!#$%&'*+/=?^_`{|}~-]+"
 ADDRESS: Final = re.compile(
     rf"(?=[^@]{{1,64}}@[^@]{{1,189}}$)(?!.*=\?){ATOM}(\.{ATOM})*@[A-Za-z0-9-]+(\.[A-Za-z0-9-]+)*"
 )
+# A host, and then only the characters that RFC 3986 allows. Angle brackets would end the URL in its header.
+HTTPS_URL: Final = re.compile(r"(?i:https)://(?![/?#:@])[\w.~:/?#\[\]@!$&'()*,+;=%-]+", re.ASCII)
 
 
 def compose(payload: dict[str, Any], sender: Address) -> list[Mail]:
     """Build the mails of a payload, without Message-ID. Raises PermanentError for a payload that can never be sent.
 
-    Payload: `to` (addresses, or {"address", "name"} objects), `subject`, `text` or `html` or both, `reply_to`.
+    Payload: `to` (addresses, or {"address", "name"} objects), `subject`, `text` or `html` or both, `reply_to`,
+    `unsubscribe_url`.
     """
     if payload.keys() - KEYS:
         raise PermanentError(f"unknown key in the payload: {', '.join(sorted(payload.keys() - KEYS))[:200]}")
     recipients = _recipients(payload.get("to"))
+    if "unsubscribe_url" in payload and len(recipients) > 1:  # any of them could unsubscribe the one it names
+        raise PermanentError("`unsubscribe_url` needs exactly one recipient: enqueue a job for each, with its own URL")
     try:
         return [Mail(address.addr_spec, _message(payload, sender, address)) for address in recipients]
     except (MessageError, ValueError, IndexError) as error:
@@ -82,6 +87,14 @@ def _line(given: Any, what: str) -> str:
     return given
 
 
+def _unsubscribe_url(given: Any) -> str:
+    """Check the URL without quoting it, because it holds the recipient's token."""
+    url = _line(given, "`unsubscribe_url`")
+    if not HTTPS_URL.fullmatch(url):
+        raise PermanentError("`unsubscribe_url` must be an https:// URL, with spaces and special characters %-encoded")
+    return url
+
+
 def _message(payload: dict[str, Any], sender: Address, recipient: Address) -> EmailMessage:
     """Build the message to one recipient."""
     message = EmailMessage(policy=POLICY)
@@ -90,6 +103,10 @@ def _message(payload: dict[str, Any], sender: Address, recipient: Address) -> Em
     message["Subject"] = text_header("Subject", _line(payload.get("subject"), "the subject"))
     if "reply_to" in payload:
         message["Reply-To"] = address_header("Reply-To", _checked(payload["reply_to"], ""))
+    if "unsubscribe_url" in payload:  # RFC 8058. Mail providers do not read a URL that is folded or encoded
+        url = f"<{_unsubscribe_url(payload['unsubscribe_url'])}>"
+        message["List-Unsubscribe"] = Header("List-Unsubscribe", url, [url])
+        message["List-Unsubscribe-Post"] = "List-Unsubscribe=One-Click"
     text, html = payload.get("text"), payload.get("html")
     if not all(part is None or isinstance(part, str) for part in (text, html)) or (text is None and html is None):
         raise PermanentError("an email needs a text: `text`, `html` or both")
