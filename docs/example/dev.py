@@ -17,6 +17,8 @@ HERE = Path(__file__).parent
 PASSWORDS = HERE / ".dev-passwords.json"
 LOGINS = ("catalog_owner", "catalog_web", "catalog_worker", "catalog_dashboard")
 QUEUE_ROLES = "^mdm_(owner|platform|entity_owner|indexer|producer|worker|admin|monitor)$"
+# psycopg refuses the default event loop of Windows.
+UVICORN = "uvicorn --loop asyncio:SelectorEventLoop --host 127.0.0.1 --no-access-log"
 
 
 def create_database(name: str) -> dict[str, dict[str, str]]:
@@ -62,19 +64,24 @@ def main() -> None:
     }
     worker = logins["catalog_worker"] | {"PROVIDER_URL": f"http://127.0.0.1:{options.provider_port}"}
     print(f"Dashboard: {web['PUBLIC_URL']}/admin/jobs/", flush=True)
-    for stop in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(stop, signal.default_int_handler)  # like Ctrl-C
+    runner = "jobrunner --handlers catalog.jobs --concurrency 4"
+    if sys.platform != "win32":  # Windows has neither worker processes nor SIGHUP
+        runner += " --processes 2"
+        for stop in (signal.SIGTERM, signal.SIGHUP):
+            signal.signal(stop, signal.default_int_handler)  # like Ctrl-C
     processes = [
-        start("jobrunner --handlers catalog.jobs --processes 2 --concurrency 4", worker),
-        start(f"uvicorn catalog.web:app --host 127.0.0.1 --port {options.port} --no-access-log", web),
-        start(f"uvicorn provider:app --host 127.0.0.1 --port {options.provider_port} --no-access-log", {}),
+        start(runner, worker),
+        start(f"{UVICORN} catalog.web:app --port {options.port}", web),
+        start(f"{UVICORN} provider:app --port {options.provider_port}", {}),
     ]
     try:
         while all(process.poll() is None for process in processes):
             time.sleep(0.2)
         sys.exit("a process has ended: see its output above")
     except KeyboardInterrupt:
-        pass
+        if sys.platform == "win32":  # each process has got the Ctrl-C too, and `terminate` would kill it
+            for process in processes:
+                process.wait()
     finally:
         for process in processes:
             process.terminate()

@@ -31,4 +31,5 @@ async def reset_password(name: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(reset_password(sys.argv[1]))
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:  # psycopg refuses the default of Windows
+        runner.run(reset_password(sys.argv[1]))
