@@ -59,6 +59,11 @@ class SharedLoop:
                 raise
         return outcome.result()
 
+    def started(self) -> asyncio.AbstractEventLoop:
+        """Return the loop once a thread runs it. Older versions of asgiref take another loop if it is not running."""
+        self.run(asyncio.sleep(0), in_this_thread=False)
+        return self.loop
+
     def _run_in_background(self) -> None:
         while self._is_unwanted.wait():
             with self._runner, suppress(SystemExit, KeyboardInterrupt):  # of a task that a job has left behind

@@ -53,7 +53,7 @@ def run_test_job(job: Awaitable[T], *, uses_django: bool, hook_loop: asyncio.Abs
     # It has no argument for the loop, but returns to that of an enclosing sync_to_async, as in an async test.
     caller = SyncToAsync.threadlocal
     outer = getattr(caller, "main_event_loop", None)
-    caller.main_event_loop = hook_loop or (outer if outer and outer.is_running() else shared_loop().loop)
+    caller.main_event_loop = hook_loop or (outer if outer and outer.is_running() else shared_loop().started())
     caller.main_event_loop_pid = os.getpid()
     try:
         return async_to_sync(run)()

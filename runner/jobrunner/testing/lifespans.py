@@ -70,6 +70,8 @@ def beside_resources(handlers: Iterable[Handler], running: Coroutine[Any, Any, T
         return running
 
     async def moved() -> T:
+        if running_loop() is loop:  # in a second task, asgiref 3.7 would not find the thread of a Django test
+            return await running
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(running, loop))
 
     return moved()
