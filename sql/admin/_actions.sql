@@ -132,49 +132,76 @@ $$;
 comment on function mdm._replay_locked(mdm.aa_job, text, uuid) is
   'Makes a locked job pending again with its attempts reset, and audits job_replay. Private.';
 
--- Cancels a locked job. Its status becomes failed.
-create or replace function mdm._stop_locked(p_job mdm.aa_job, p_reason text, p_actor_principal_id uuid)
+-- Every cancellation by an administrator or an application ends here. The status of the jobs becomes failed.
+create or replace function mdm._stop_locked(p_job_ids bigint[], p_reason text, p_actor_principal_id uuid)
 returns void
 language plpgsql
 set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
   c_max_notify_bytes constant int := 7999;
+  c_actor constant uuid := mdm._actor(p_actor_principal_id);
+  c_error constant text := mdm.cut_bytes('stopped: ' || p_reason, mdm._max_error_bytes());
+  v_ids bigint[];
+  v_running_ids bigint[];
+  v_unfinished_ids bigint[];
+  v_runner record;
 begin
-  -- A call that cancels many jobs may have cancelled this one already, with its parent.
-  if (select j.status = 'failed' from mdm.aa_job j where j.id = p_job.id) then
+  select array_agg(j.id order by j.id), array_agg(j.id) filter (where j.status = 'running'),
+    array_agg(j.id) filter (where j.completed_at is null or mdm._needs_repair(j.id))
+  into v_ids, v_running_ids, v_unfinished_ids
+  from mdm.aa_job j
+  where j.id = any (p_job_ids)
+    and j.status <> 'failed';  -- it may have been cancelled already, with its parent
+  if v_ids is null then
     return;
   end if;
-  if p_job.status = 'running' then
-    perform mdm._add_holds(p_job.claimed_by, array[p_job.id]);
-  end if;
-  update mdm.aa_job j
-  set status = 'failed',
-    completed_at = clock_timestamp(),
-    available_at = coalesce(j.due_at, j.available_at),
-    due_at = null,
-    last_error = coalesce(mdm.cut_bytes('stopped: ' || p_reason, mdm._max_error_bytes()), j.last_error)
-  where j.id = p_job.id;
-  if p_job.lock_key is not null or p_job.limited_by is not null then
-    perform mdm._request_wake_ups(array[p_job.id]);
-  end if;
-  perform mdm.write_audit('job_stop', p_actor_principal_id, p_job.tenant_id, 'job', p_job.id::text,
-    jsonb_build_object(
-      'job_kind', p_job.job_kind, 'status', p_job.status, 'last_error', p_job.last_error, 'reason', p_reason));
-  if p_job.status = 'running' then
-    -- Lets the runner cancel the handler now, instead of at its next heartbeat.
-    perform mdm._notify(mdm.cut_bytes('stop ' || p_job.claimed_by, c_max_notify_bytes));
-  end if;
-  perform mdm._note_activity(array[p_job.id]);
-  perform mdm._note_ends(array[p_job.id]);
-  perform mdm._watch_shared(array[p_job.id]);
-  if mdm._is_workflow(p_job.id) then
-    perform mdm._cancel_children(p_job.id, p_actor_principal_id);
-  end if;
-  perform mdm._react_to_cancel(p_job, p_actor_principal_id);
+
+  for v_runner in
+    select j.claimed_by, array_agg(j.id) as job_ids
+    from mdm.aa_job j
+    where j.id = any (v_running_ids)
+    group by j.claimed_by
+  loop
+    perform mdm._add_holds(v_runner.claimed_by, v_runner.job_ids);
+    -- Lets the runner cancel the handlers now, instead of at its next heartbeat.
+    perform mdm._notify(mdm.cut_bytes('stop ' || v_runner.claimed_by, c_max_notify_bytes));
+  end loop;
+
+  -- Nothing is sorted in between, so each audit row follows its job's end at once, where job_timeline looks for it.
+  with stopped as (
+    update mdm.aa_job j
+    set status = 'failed',
+      completed_at = clock_timestamp(),
+      available_at = coalesce(j.due_at, j.available_at),
+      due_at = null,
+      last_error = coalesce(c_error, j.last_error)
+    where j.id = any (v_ids)
+    returning j.id, j.tenant_id, (
+      -- The subquery sees the row as it was before the update.
+      select jsonb_build_object(
+        'job_kind', o.job_kind, 'status', o.status, 'last_error', o.last_error, 'reason', p_reason)
+      from mdm.aa_job o
+      where o.id = j.id) as payload)
+  insert into mdm.aa_audit_log (
+    occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
+  select clock_timestamp(), 'job_stop', c_actor, session_user, s.tenant_id, 'job', s.id::text,
+    mdm._with_person(jsonb_strip_nulls(s.payload))
+  from stopped s;
+
+  perform mdm._request_wake_ups(v_ids);
+  perform mdm._note_activity(v_ids);
+  perform mdm._note_ends(v_ids);
+  perform mdm._watch_shared(v_ids);
+  perform mdm._cancel_children(s.id, c_actor)
+  from unnest(v_ids) s (id)
+  where (select true from mdm.aa_job_wait w where w.job_id = s.id and w.wait_no > 0 limit 1);
+  perform mdm._react_to_cancel(v_unfinished_ids, c_actor);
 end
 $$;
 
-comment on function mdm._stop_locked(mdm.aa_job, text, uuid) is
-  'Cancels a locked job and its descendants, audits job_stop and notifies its runner. Private.';
+comment on function mdm._stop_locked(bigint[], text, uuid) is
+  'Cancels locked jobs and their descendants, audits job_stop for each and notifies their runners. Private.';

@@ -68,10 +68,8 @@ returns void
 language plpgsql
 as $$
 declare
-  v_job mdm.aa_job;
-begin
-  for v_job in
-    select j.*
+  c_ids constant bigint[] := array(
+    select j.id
     from mdm.aa_job j
     where j.id = any (array(
         select n.o_id
@@ -79,10 +77,9 @@ begin
         cross join lateral mdm._newest_of_key(d.tenant_id, d.job_kind, d.idempotency_key) n
         where n.o_key_no < d.key_no))
       and mdm._is_dead_blocker(j) is true
-    for update skip locked
-  loop
-    perform mdm._stop_locked(v_job, 'superseded by a job that was discarded', p_actor_principal_id);
-  end loop;
+    for update skip locked);
+begin
+  perform mdm._stop_locked(c_ids, 'superseded by a job that was discarded', p_actor_principal_id);
 end
 $$;
 

@@ -53,7 +53,7 @@ begin
     into v_last_id, v_locked, v_running
     from mdm._lock_tenant_jobs(p_tenant_id, v_last_id) l;
     exit when v_last_id is null;
-    perform mdm._stop_locked(j, p_reason, null) from mdm.aa_job j where j.id = any (v_running);
+    perform mdm._stop_locked(v_running, p_reason, null);
   end loop;
   return v_locked;
 end

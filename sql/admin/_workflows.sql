@@ -1,5 +1,5 @@
--- What cancelling and replaying a job do to its waits and its children. Both call back into _actions.sql for each
--- child, and so go down level by level. They lock a parent before its children, and those in the order of id.
+-- What cancelling and replaying a job do to its waits and its children. Both call back into _actions.sql for the
+-- children, and so go down level by level. They lock a parent before its children, and those in the order of id.
 
 create or replace function mdm._unfinished_descendants(p_job_ids bigint[])
 returns bigint[]
@@ -56,7 +56,8 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  v_child mdm.aa_job;
+  v_unfinished_ids bigint[];
+  v_ended_ids bigint[];
 begin
   perform mdm._lock_descendants(array[p_job_id]);
   perform mdm._drop_deadlines(array[w.job_id], array[w.deadline])
@@ -67,21 +68,20 @@ begin
   where w.job_id = p_job_id and w.wait_no > 0 and w.state = 'open';
 
   -- After a timeout, the children of an earlier wait may still run, and so may those of a child that has ended.
-  for v_child in
-    select j.*
+  select array_agg(c.id) filter (where c.is_unfinished),
+    array_agg(c.id order by c.id) filter (where not c.is_unfinished)
+  into v_unfinished_ids, v_ended_ids
+  from (
+    select j.id, j.completed_at is null or (j.status = 'dlq' and mdm._needs_repair(j.id)) as is_unfinished
     from mdm.aa_job j
     where j.id = any (array(select i.child_id from mdm.aa_job_wait_item i where i.job_id = p_job_id and i.wait_no > 0))
       and (j.idempotency_key is null and (j.completed_at is null or mdm._is_workflow(j.id)
         or (j.status = 'dlq' and mdm._needs_repair(j.id)))) is true
     order by j.id
-    for update
-  loop
-    if v_child.completed_at is null or mdm._needs_repair(v_child.id) then
-      perform mdm._stop_locked(v_child, format('its parent, job %s, was cancelled', p_job_id), p_actor_principal_id);
-    else
-      perform mdm._cancel_children(v_child.id, p_actor_principal_id);
-    end if;
-  end loop;
+    for update) c;
+  perform mdm._stop_locked(
+    v_unfinished_ids, format('its parent, job %s, was cancelled', p_job_id), p_actor_principal_id);
+  perform mdm._cancel_children(e.id, p_actor_principal_id) from unnest(v_ended_ids) e (id);
 end
 $$;
 

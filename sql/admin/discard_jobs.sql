@@ -19,9 +19,8 @@ begin
   if not coalesce(p_dry_run, true) then
     perform mdm._lock_descendants(v_ids);
     perform mdm._cancel_children(d.id, p_actor_principal_id) from unnest(v_ids) d (id) where mdm._is_workflow(d.id);
-    perform mdm._react_to_cancel(j, p_actor_principal_id)
-    from mdm.aa_job j
-    where j.id = any (array(select d.id from unnest(v_ids) d (id) where mdm._needs_repair(d.id)));
+    perform mdm._react_to_cancel(
+      array(select d.id from unnest(v_ids) d (id) where mdm._needs_repair(d.id)), p_actor_principal_id);
     perform mdm._delete_jobs(v_ids, p_reason, p_actor_principal_id);
   end if;
   return query

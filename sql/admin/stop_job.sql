@@ -15,7 +15,7 @@ declare
   v_job mdm.aa_job := mdm._lock_for_admin(c_job_id, array['pending', 'running', 'dlq']::mdm.job_status[],
     'stopped', 'It has already finished.');
 begin
-  perform mdm._stop_locked(v_job, p_reason, p_actor_principal_id);
+  perform mdm._stop_locked(array[v_job.id], p_reason, p_actor_principal_id);
   return 'stopped';
 end
 $$;

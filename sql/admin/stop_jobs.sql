@@ -19,10 +19,10 @@ declare
     array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error']);
   v_tenant_id uuid := (v_filter ->> 'tenant_id')::uuid;
   v_unindexed jsonb := v_filter - c_indexed - case when v_tenant_id is null then '' else 'tenant_id' end;
-  -- Read more candidates than the limit, because some may be locked, and far more if the index cannot apply the filter.
-  v_rows int := case when v_unindexed = '{}' then 20000 else 1000000 end;
+  -- Read more pending jobs than the limit, because some may be locked, and all if the index cannot apply the filter.
+  v_pending_rows int := case when v_unindexed = '{}' then 20000 end;
   v_ids bigint[];
-  v_job mdm.aa_job;
+  v_child_ids bigint[];
 begin
   perform mdm.require_isolation();
   perform mdm._check_limit(p_limit);
@@ -36,8 +36,8 @@ begin
     from mdm.aa_job j
     where j.id = any (array(
         select w.id
-        from unnest(array['pending', 'running']::mdm.job_status[]) s (status)
-        cross join lateral mdm._page_job_ids(s.status, v_filter ->> 'job_kind', v_tenant_id, null, v_rows) w (id)
+        from (values ('pending'::mdm.job_status, v_pending_rows), ('running', null)) s (status, most)
+        cross join lateral mdm._page_job_ids(s.status, v_filter ->> 'job_kind', v_tenant_id, null, s.most) w (id)
         where s.status::text = coalesce(v_filter ->> 'status', s.status::text)))
       and j.status in ('pending', 'running')
       and mdm._matches_filter(j, v_filter)
@@ -46,17 +46,14 @@ begin
     for update skip locked);
   if not coalesce(p_dry_run, true) then
     perform mdm._lock_descendants(v_ids);
+    -- Children are left to their parents, so that they name them as the reason. Only those in a cycle then remain.
+    v_child_ids := array(select unnest(v_ids) intersect select unnest(mdm._unfinished_descendants(v_ids)));
+    perform mdm._stop_locked(mdm._array_except(v_ids, v_child_ids), p_reason, p_actor_principal_id);
+    perform mdm._stop_locked(v_child_ids, p_reason, p_actor_principal_id);
   end if;
-
-  for v_job in select j.* from mdm.aa_job j where j.id = any (v_ids) order by j.id loop
-    job_id := v_job.id;
-    outcome := 'would_stop';
-    if not coalesce(p_dry_run, true) then
-      outcome := 'stopped';
-      perform mdm._stop_locked(v_job, p_reason, p_actor_principal_id);
-    end if;
-    return next;
-  end loop;
+  return query
+    select s.id, case when coalesce(p_dry_run, true) then 'would_stop' else 'stopped' end
+    from unnest(v_ids) s (id);
 end
 $$;
 

@@ -197,23 +197,30 @@ comment on function mdm._record_deaths(bigint[], text, uuid) is
   'Audits the jobs that this transaction has just dead-lettered or expired, tells their parents and enqueues their '
   'reactions. p_cause is error, crash or expired. Private.';
 
--- p_job is the row before the cancellation. A dead job has had its reaction, but one that had stopped for a repair was
--- expected to go on.
-create or replace function mdm._react_to_cancel(p_job mdm.aa_job, p_actor_principal_id uuid)
+-- Pass only jobs that were unfinished, or had stopped for a repair and so were expected to go on. Any other dead job
+-- has had its reaction.
+create or replace function mdm._react_to_cancel(p_job_ids bigint[], p_actor_principal_id uuid)
 returns void
 language plpgsql
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
 as $$
+declare
+  c_together constant int := 100;  -- they share one JSON value, and each can have a payload of 1 MiB
+  c_ids constant bigint[] := array(
+    select j.id
+    from mdm.aa_job j
+    where j.id = any (p_job_ids)
+      and (select k.react_to_cancel and k.on_death is not null from mdm.aa_job_kind k where k.job_kind = j.job_kind)
+      and j.context -> mdm._reaction_mark() is null
+    order by j.id);
 begin
-  perform mdm._enqueue_reactions(array[p_job.id], 'cancelled', mdm._actor(p_actor_principal_id))
-  from mdm.aa_job_kind k
-  where k.job_kind = p_job.job_kind
-    and k.react_to_cancel
-    and k.on_death is not null
-    and (p_job.status in ('pending', 'running') or (p_job.status = 'dlq' and exists (
-      select from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.needs_repair')))
-    and p_job.context -> mdm._reaction_mark() is null;
+  for i in 1 .. cardinality(c_ids) by c_together loop
+    perform mdm._enqueue_reactions(c_ids[i:i + c_together - 1], 'cancelled', mdm._actor(p_actor_principal_id));
+  end loop;
 end
 $$;
 
-comment on function mdm._react_to_cancel(mdm.aa_job, uuid) is
-  'Enqueues the reaction to a job that is being cancelled or discarded, if its kind asks for one. Private.';
+comment on function mdm._react_to_cancel(bigint[], uuid) is
+  'Enqueues the reactions to jobs that are being cancelled or discarded, if their kinds ask for one. Private.';
