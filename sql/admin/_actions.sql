@@ -61,7 +61,7 @@ comment on function mdm._lock_latest_job(bigint) is
 
 -- Locks up to p_limit dead jobs for replay_jobs and discard_jobs, in id order. Locked rows are skipped, so that two
 -- administrators do not wait for each other.
-create or replace function mdm._lock_dead(p_filter jsonb, p_limit int)
+create or replace function mdm._lock_dead(p_filter jsonb, p_limit int, p_is_superseded boolean)
 returns setof mdm.aa_job
 language plpgsql
 set enable_seqscan = off
@@ -78,16 +78,19 @@ begin
     from mdm.aa_job j
     where j.id = any (array(select f.id from mdm.find_jobs('dlq') f (id)))
       and j.status = 'dlq'
-      and mdm._matches_filter(j, v_filter)
+      and case
+        when mdm._matches_filter(j, v_filter)
+          then p_is_superseded is null or p_is_superseded = (mdm._superseding_job(j) is not null)
+      end
     order by j.id
     limit p_limit
     for update skip locked;
 end
 $$;
 
-comment on function mdm._lock_dead(jsonb, int) is
-  'Locks the dead jobs that match a filter, skipping locked ones. Raises MJ005 for an invalid filter and MJ006 for an '
-  'empty one. Private.';
+comment on function mdm._lock_dead(jsonb, int, boolean) is
+  'Locks the dead jobs that match a filter and p_is_superseded (NULL for either), skipping locked ones. Raises MJ005 '
+  'for an invalid filter and MJ006 for an empty one. Private.';
 
 -- Makes a locked dead or cancelled job pending again. The caller has checked that no newer job has the same key.
 create or replace function mdm._replay_locked(p_job mdm.aa_job, p_reason text, p_actor_principal_id uuid)

@@ -96,7 +96,8 @@ stable
 parallel safe
 as $$
   select null as job_kind, 'no_connections' as name, null::uuid as tenant_id, count(*) as amount,
-    array_to_string((array_agg(mdm._process_of(r.runner_id) order by r.refused_since))[:10], ', ') as value,
+    concat(array_to_string((array_agg(mdm._process_of(r.runner_id) order by r.refused_since))[:10], ', '),
+      ' and ' || nullif(greatest(count(*) - 10, 0), 0) || ' more') as value,
     'Runners cannot get connections. Raise the limit of their login or max_connections, or lower --concurrency.'
       as warning,
     case count(*) when 1 then 'Runner ' || mdm._process_of(min(r.runner_id)) else count(*) || ' runners' end
@@ -173,6 +174,7 @@ declare
     - case when p_kind.step_function is null then interval '60 seconds' else interval '90 seconds' end;
   v_served uuid[];
   v_jobs bigint;
+  v_is_sample boolean;
   v_due_since timestamptz;
 begin
   if pg_is_in_recovery()
@@ -201,8 +203,9 @@ begin
     return;
   end if;
 
+  v_is_sample := mdm.count_jobs(p_kind.job_kind, 'due', c_counted) = c_counted;
   return query select p_kind.job_kind, 'no_runner' as name, null::uuid as tenant_id, v_jobs as amount,
-    format('%s%s due for over a minute', v_jobs, case when v_jobs = c_counted then ' or more' end) as value,
+    format('%s%s due for over a minute', v_jobs, case when v_is_sample then ' or more' end) as value,
     format('Jobs are due, but no runner serves %s. Start one, or pause the kind.',
       case when v_served = '{}' then 'this kind' else 'this kind for their tenant' end) as warning,
     format('%s has no runner%s', p_kind.job_kind, case when v_served <> '{}' then ' for some tenants' end) as summary,
@@ -328,6 +331,7 @@ declare
   c_few_tenants constant int := 3;
   c_compared_jobs constant int := 1000;
   c_compared_errors constant int := 50;  -- _error_fingerprint is slow
+  c_sampled_attempts constant int := 1000;  -- fixed by _recent_failures
   v_now timestamptz := clock_timestamp();
 begin
   return query
@@ -360,14 +364,17 @@ begin
             and (r.whole_kind or d.tenant_id is not distinct from r.tenant_id))
       group by r.job_kind)
     select r.job_kind, 'retrying' as name, r.tenant_id, r.jobs as amount,
-      format('%s jobs%s, most often with: %s', r.jobs, t.whose, e.example) as value,
+      format('%s jobs%s, most often with: %s', n.jobs, t.whose, e.example) as value,
       format('Many jobs are retrying. Fix the cause, then end their wait with "jobrunner jobs retry --kind %s%s".',
         r.job_kind, ' --tenant ' || r.tenant_id::text) as warning,
-      format('%s %s jobs%s are retrying: %s', r.jobs, r.job_kind, t.whose, e.example) as summary,
+      format('%s %s jobs%s are retrying: %s', n.jobs, r.job_kind, t.whose, e.example) as summary,
       (select min(f.saved_at) from mdm._attempts_of(r.most_tried_id) f) as since, null::bigint as job_id,
       'retrying' as cause, false as is_critical
     from retrying r
     join affected a on a.job_kind = r.job_kind
+    cross join lateral (
+      select concat(r.jobs,
+        (select ' or more' from mdm._recent_failures() having count(*) = c_sampled_attempts))) n (jobs)
     cross join lateral (
       select case
         when r.whole_kind then format(' of %s tenants', r.tenants)
@@ -413,7 +420,8 @@ begin
       end as value,
       format('Dead jobs block their lock keys. Fix the cause and call mdm.replay_job(%1$s), or skip the job with '
         'mdm.stop_job(%1$s).', d.first_id) as warning,
-      format('%s is blocked: dead %s%s', k.job_kind, d.names[1], ', and ' || nullif(d.jobs - 1, 0) || ' more')
+      format('%s is blocked: dead %s%s', k.job_kind, d.names[1],
+        ', and ' || nullif(d.jobs - 1, 0) || case when d.jobs = c_counted then ' or more others' else ' more' end)
         as summary,
       (select j.completed_at from mdm.aa_job j where j.id = d.first_id) as since, d.first_id as job_id,
       'dead job' as cause, true as is_critical

@@ -217,7 +217,6 @@ $$;
 
 comment on function mdm._workflow_rows(bigint) is 'Returns the rows of job_workflow, unordered. Private.';
 
--- The audit log is indexed by time only, and a signal's row follows it at once.
 create or replace function mdm._received_signals(p_job mdm.aa_job)
 returns table (key text, sent_at timestamptz, sender text)
 language plpgsql
@@ -226,21 +225,9 @@ parallel safe
 as $$
 declare
   c_most_items constant int := 1000;
-  c_audit_rows constant int := 100;
 begin
   return query
-    select r.signal, r.at, (
-      select mdm._audited_login(n.session_role, n.payload)
-      from (
-        select a.session_role, a.object_type, a.tenant_id, a.payload
-        from mdm.aa_audit_log a
-        where a.occurred_at >= r.at
-        order by a.occurred_at
-        limit c_audit_rows) n
-      where n.object_type = 'signal'
-        and n.payload ->> 'signal' = r.signal
-        and n.tenant_id is not distinct from p_job.tenant_id
-      limit 1)
+    select r.signal, r.at, mdm._signal_sender(r.signal, p_job.tenant_id, r.at)
     from (
       select distinct i.signal, coalesce(least(i.ended_at, w.closed_at), w.opened_at) as at
       from mdm.aa_job_wait w
@@ -258,4 +245,4 @@ end
 $$;
 
 comment on function mdm._received_signals(mdm.aa_job) is
-  'Returns the signals that have reached the waits of a job, with the logins that sent them. Private.';
+  'Returns up to 1,000 signals that have reached the waits of a job, with the logins that sent them. Private.';

@@ -23,8 +23,15 @@ declare
   v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'),
     array['job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
   v_kinds text[] := array(select distinct coalesce(v_filter ->> 'job_kind', k.job_kind) from mdm.aa_job_kind k);
+  v_after timestamptz := coalesce((v_filter ->> 'completed_after')::timestamptz, '-infinity');
+  v_before timestamptz := coalesce((v_filter ->> 'completed_before')::timestamptz, 'infinity');
+  v_tenant_id uuid := (v_filter ->> 'tenant_id')::uuid;
+  v_tenant_job_ids bigint[];  -- NULL unless the filter names a tenant with few dead jobs
 begin
   perform mdm.require_isolation();
+  if v_tenant_id is not null then
+    v_tenant_job_ids := mdm._candidates_of_tenant(v_tenant_id, v_kinds, 'dlq', null, c_rows);
+  end if;
   return query
     select sum(g.jobs)::bigint, g.job_kind, g.error, count(distinct g.tenant_id), min(g.first_at), max(g.last_at),
       max(g.id)
@@ -44,11 +51,21 @@ begin
             select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error
             from mdm.aa_job j
             where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = k.job_kind
+              and j.completed_at between v_after and v_before
+              and (v_filter = '{}' or mdm._matches_filter(j, v_filter))
             order by j.completed_at desc, j.id desc
             limit c_rows) w
-          order by w.completed_at desc, w.id desc
-          limit c_rows) j
-        where v_filter = '{}' or (select mdm._matches_filter(f, v_filter) from mdm.aa_job f where f.id = j.id)) d
+          where v_tenant_job_ids is null
+          union all
+          select w.*
+          from unnest(v_tenant_job_ids) t (id)
+          cross join lateral (
+            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error
+            from mdm.aa_job j
+            where j.id = t.id and mdm._matches_filter(j, v_filter || '{"status": "dlq"}')
+            offset 0) w
+          order by completed_at desc, id desc
+          limit c_rows) j) d
       group by d.job_kind, d.tenant_id, d.error) g
     group by g.job_kind, g.error
     order by sum(g.jobs) desc, max(g.id) desc;
@@ -56,6 +73,7 @@ end
 $$;
 
 comment on function mdm.group_dead_jobs(jsonb) is
-  'Groups the latest 10,000 dead jobs by kind and error, ignoring addresses, IDs and numbers in the error. p_filter '
-  'takes the keys of replay_jobs, except "all". Pass a group''s job_kind and similar_error to replay_jobs or '
+  'Groups the dead jobs that match p_filter by kind and error, ignoring addresses, IDs and numbers in the error. '
+  'Only the latest 10,000 matches are counted: if the groups add up to that, use completed_before for older ones. '
+  'p_filter takes the keys of replay_jobs, except "all". Pass a group''s job_kind and similar_error to replay_jobs or '
   'discard_jobs to act on it. Raises MJ005 for an invalid filter.';

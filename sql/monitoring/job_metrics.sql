@@ -94,6 +94,11 @@ as $$
     or greatest(s.due_at, s.next_at) < clock_timestamp() - interval '5 minutes'
   group by s.tenant_id, s.job_kind
   union all
+  select format('mdm_jobs_untrimmed_%s_bytes', substring(t.table_name from '^aa_(.*)')), null, null,
+    t.size_bytes::double precision
+  from mdm.table_retention() t
+  where t.retention is null
+  union all
   select 'mdm_jobs_violations', null, null, coalesce(sum(v.violations), 0)::double precision
   from mdm.aa_job_violation v
   where v.found_at > clock_timestamp() - interval '24 hours';

@@ -20,7 +20,7 @@ declare
   v_job mdm.aa_job;
   v_due_at timestamptz;
   v_until timestamptz;
-  v_partial boolean;
+  v_partial boolean := false;
 begin
   perform mdm.require_isolation();
   select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
@@ -29,9 +29,11 @@ begin
   end if;
   v_due_at := least(coalesce(v_job.due_at, v_job.available_at), clock_timestamp());
   v_until := coalesce(v_job.completed_at, 'infinity');
-  -- The audit log is indexed by time only. If much was logged during the job's life, read just around its timestamps.
-  v_partial := p_full_audit is not true and exists (
-    select from mdm.aa_audit_log a where a.occurred_at between v_job.created_at and v_until offset c_audit_rows);
+  -- With only the index on the time, read just around the job's timestamps if much was logged during its life.
+  if p_full_audit is not true and not mdm._has_audit_index_by_job() then
+    v_partial := exists (
+      select from mdm.aa_audit_log a where a.occurred_at between v_job.created_at and v_until offset c_audit_rows);
+  end if;
 
   return query
     with audit as (
@@ -103,9 +105,9 @@ $$;
 
 comment on function mdm.job_timeline(bigint, boolean) is
   'Returns the events of a job in order: enqueued, updated, made_due, started (latest attempt only), step (detail is '
-  'its name), signal (its key), failed (the error), continues and continued (the ID of the previous or next job of '
-  'its workflow), done, dead, stopped, replayed, and any other audited action. actor is the '
-  'worker, or the login and any person on whose behalf it acted. '
-  'If more than 100,000 audit rows were written during the job''s life, earlier replays and stops may '
-  'be missing and the last event is "partial"; pass p_full_audit to read them all. Returns no rows if the job does not '
-  'exist.';
+  'its name), signal (its key; at most 1,000), failed (the error), continues and continued (the ID of the previous or '
+  'next job of its workflow), done, dead, stopped, replayed, and any other audited action. actor is the worker, or the '
+  'login and any person on whose behalf it acted. '
+  'If more than 100,000 audit rows were written during the job''s life, and the log has no index on object_id, earlier '
+  'replays and stops may be missing and the last event is "partial"; pass p_full_audit to read them all. Returns no '
+  'rows if the job does not exist.';

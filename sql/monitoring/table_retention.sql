@@ -7,7 +7,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
   select mdm.require_isolation();
-  select r.table_name, r.retention, pg_total_relation_size(to_regclass(format('mdm.%I', r.table_name)))
+  select r.table_name, r.retention, mdm._table_bytes(to_regclass(format('mdm.%I', r.table_name)))
   from mdm.aa_job_retention r
   where mdm._is_stand_in(r.table_name)
     and (select mdm.bound_tenants()) is null

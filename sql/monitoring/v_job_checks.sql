@@ -1,7 +1,7 @@
 -- Health checks: first for each kind, then for the runners, maintenance, schedules and the server.
 create or replace view mdm.v_job_checks with (security_barrier = true) as
 with kind as (
-  select o.job_kind, o.due, o.waiting, o.running, o.dlq, o.state, o.oldest_due,
+  select o.job_kind, o.due, o.waiting, o.later, o.running, o.dlq, o.state, o.oldest_due,
     mdm.count_jobs(o.job_kind, 'restless', null) as released_often, r.kind_limited, r.tenants_limited
   from mdm.job_overview(1000) o
   left join mdm.job_rates() r on r.job_kind = o.job_kind),
@@ -18,7 +18,8 @@ item (place, subject, item, value, warning) as (
   where k.oldest_due <= clock_timestamp()
     and not exists (select from incident w where w.job_kind = k.job_kind and w.name = 'long_wait')
   union all
-  select 1, k.job_kind, 'waiting for a lock key or limit', k.waiting::text, null
+  select 1, k.job_kind, 'waiting for a lock key or limit',
+    concat(k.waiting, case when k.waiting = 1000 then ' or more' end), null
   from kind k
   where k.waiting > 0
   union all
@@ -26,7 +27,7 @@ item (place, subject, item, value, warning) as (
   from kind k
   where k.due > 0 and (k.kind_limited or k.tenants_limited)
   union all
-  select 2, k.job_kind, 'running', k.running::text, null
+  select 2, k.job_kind, 'running', concat(k.running, case when k.running = 1000 then ' or more' end), null
   from kind k
   where k.running > 0
   union all
@@ -136,7 +137,8 @@ from (
     w.value, w.warning, w.summary, w.since, w.tenant_id, w.job_id, w.cause, w.is_critical
   from incident w
   union all
-  select 4, k.job_kind, 'given back more than 10 times', k.released_often::text,
+  select 4, k.job_kind, 'given back more than 10 times',
+    concat(k.released_often, case when k.due + k.later >= 1000 then ' or more' end),
     concat('Jobs are released repeatedly', ', such as job ' || j.job_id || ' (' || j.releases || ' times)',
       coalesce(': ' || rtrim(j.reason, '.') || '. Fix the cause, or cancel the job.',
         '. Check for a low rate limit or restarting runners.')),

@@ -45,7 +45,7 @@ ELSEWHERE = {
     *("_claimed_job", "_holds_lease", "_index_job", "_lock_import", "_open_payloads", "_scan_job", "claim_deliveries"),
     *("_open_imports", "mark_email", "reindex_chunk", "wake_outbox"),
     *("count_jobs", "find_entries", "job_metrics", "_keep_job_kind", "retry_jobs"),
-    *("_lock_tenant_jobs", "_lock_and_stop_tenant", "_recheck_waits", "_clean_up_if_due", "_resumable_jobs"),
+    *("_lock_tenant_jobs", "_recheck_waits", "_clean_up_if_due", "_resumable_jobs"),
     *("clear_jobs", "force_row_security", "_row_security_gap"),  # one reads all jobs; the others only name the table
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview"),

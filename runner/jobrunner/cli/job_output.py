@@ -59,6 +59,12 @@ def say_none(found: Sequence[object], text: str) -> None:
         typer.echo(text, err=True)
 
 
+def say_cut(found: Sequence[object], limit: int) -> None:
+    """Say that --limit may have cut a list, which would otherwise look complete."""
+    if len(found) >= limit:
+        typer.echo(f"there may be more than these {limit:,}: raise --limit", err=True)
+
+
 def _continued_as(job: Any, successors: Mapping[int, int] | None) -> dict[str, int | None]:
     return {} if successors is None else {"continued_as": successors.get(job.job_id)}
 

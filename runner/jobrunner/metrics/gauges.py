@@ -32,7 +32,7 @@ KINDS_MAX: Final = 100
 PLATFORM: Final = ""  # the tenant label of the platform's own jobs
 PER_TENANT: Final = ("mdm_jobs_pending", "mdm_jobs_running", "mdm_jobs_dlq", "mdm_jobs_blocked")
 WARNING: Final = "mdm_jobs_warning_"  # the database names these gauges, and has them only during an incident
-WITHOUT_KIND: Final = ("_age_seconds", "_violations")
+WITHOUT_KIND: Final = ("_age_seconds", "_violations", "_bytes")
 
 HELP: Final = {
     "mdm_jobs_pending": "Pending jobs, including those that are not due yet.",
@@ -53,6 +53,9 @@ HELP: Final = {
     "mdm_jobs_invariants_age_seconds": "Time since the invariants were last checked.",
     "mdm_jobs_waits_age_seconds": "Time since open waits were last rechecked.",
     "mdm_jobs_violations": "Inconsistent jobs found in the last 24 hours.",
+    "mdm_jobs_untrimmed_audit_log_bytes": "Size of the audit log, while it has no retention.",
+    "mdm_jobs_untrimmed_email_log_bytes": "Size of the email log, while it has no retention.",
+    "mdm_jobs_untrimmed_import_row_bytes": "Size of the rows of imports, while they have no retention.",
 }
 
 Read = Callable[[], Sequence[Gauge]]
@@ -168,7 +171,7 @@ class Gauges(Collector):
         return (_bounded(each.tenant_id or PLATFORM, self._tenants, TENANTS_MAX), kind)
 
     def _family(self, name: str) -> GaugeMetricFamily:
-        labels: Sequence[str] = () if name.endswith(WITHOUT_KIND) else ("kind",)
+        labels: Sequence[str] = () if name in HELP and name.endswith(WITHOUT_KIND) else ("kind",)
         if self._has_tenant(name):
             labels = ("tenant", "kind")
         return GaugeMetricFamily(name, HELP.get(name, "Size of an incident in mdm.v_job_health."), labels=labels)

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from psycopg.errors import DatabaseError, QueryCanceled
 
-from jobrunner.db.queries import dashboard, limits, operator, webhooks
+from jobrunner.db.queries import dashboard, inspect, limits, operator, webhooks
 from jobrunner.db.queries import tenants as tenant_queries
 from jobrunner.db.queries.cool_downs import list_cool_downs
 from jobrunner.errors import JobrunnerError
@@ -26,6 +26,8 @@ OVERVIEW_COOL_DOWNS: Final = 5
 KIND_COOL_DOWNS: Final = 50
 OVERVIEW_KINDS: Final = 12
 TENANT_ROWS: Final = 300
+TENANT_SAMPLE_JOBS: Final = 1000  # job_tenants never estimates a smaller backlog
+TENANT_COUNTED_JOBS: Final = 10_000  # the running and the dead jobs of each kind that it counts
 WEBHOOK_ROWS: Final = 100
 SCHEDULE_ROWS: Final = 200
 TENANT_SCHEDULES: Final = 10
@@ -76,6 +78,7 @@ def overview(login: Login, fields: Fields) -> Page:
         "stats": stats,
         "charts": charts(stats),
         "runners": _live_runners(login),
+        "large_tables": _large_tables(login),
     }
 
 
@@ -118,8 +121,8 @@ def job(login: Login, fields: Fields) -> Page:
         raise Missing(f"There is no job {job_id}. It may have been discarded, or purged after its retention period.")
     [job] = rows
     full_audit = fields.get("audit") == "full"
-    timeline = login.ask(dashboard.job_timeline(job_id, full_audit=full_audit))
-    shown = {event.detail for event in timeline} | {f"stopped: {event.detail}" for event in timeline}
+    timeline = _timeline(login, job_id, full_audit=full_audit)
+    shown = {text for event in timeline or () for text in (event.detail, f"stopped: {event.detail}")}
     workflow = workflows.troubled_first(login.ask(dashboard.job_workflow(job_id)))
     return "job.html", {
         "job": job,
@@ -132,7 +135,7 @@ def job(login: Login, fields: Fields) -> Page:
         "child_statuses": workflows.child_statuses(workflow),
         "summaries": workflows.summaries(login, workflow),
         "json_characters": dashboard.JSON_CHARACTERS,
-        "refreshable": not full_audit,
+        "refreshable": not full_audit and timeline is not None,
     }
 
 
@@ -140,7 +143,12 @@ def dead(login: Login, fields: Fields) -> Page:
     """Dead jobs, grouped by kind and error."""
     filter = search.filter_of(fields)
     groups = login.ask(operator.group_dead_jobs(filter))
-    return "dead.html", {"groups": groups, "filter": filter, "tenant": tenancy.choose(login, filter).tenant}
+    return "dead.html", {
+        "groups": groups,
+        "uncounted_before": operator.uncounted_before(groups),
+        "filter": filter,
+        "tenant": tenancy.choose(login, filter).tenant,
+    }
 
 
 def kinds(login: Login, fields: Fields) -> Page:
@@ -199,7 +207,13 @@ def shared_limit(login: Login, fields: Fields) -> Page:
 def tenants(login: Login, fields: Fields) -> Page:
     """Job counts by tenant and kind, or the tenants that match a search."""
     text = fields.get("q", "").strip()
+    backlog = [] if text else login.ask_seldom(dashboard.job_backlog())
+    may_be_sampled = sum(kind.due + kind.later for kind in backlog) >= TENANT_SAMPLE_JOBS
     return "tenants.html", {
+        "sampled": [kind.job_kind for kind in backlog if may_be_sampled and (kind.due or kind.later)],
+        "cut_running": [kind.job_kind for kind in backlog if kind.running >= TENANT_COUNTED_JOBS],
+        "cut_dead": [kind.job_kind for kind in backlog if kind.dlq >= TENANT_COUNTED_JOBS],
+        "counted_jobs": TENANT_COUNTED_JOBS,
         "q": text,
         "candidates": tenancy.search(login, text),
         "tenants": [] if text else login.ask_seldom(dashboard.job_tenants()),
@@ -232,6 +246,7 @@ def runners(login: Login, fields: Fields) -> Page:
         "runners": login.ask(operator.job_runners()),
         "vanished": login.ask(operator.vanished_runners()),
         "jobs": running.jobs,
+        "has_more": running.next_key is not None,
     }
 
 
@@ -315,6 +330,18 @@ def _stats(login: Login, fields: Fields, backlog: list[Any]) -> Stats:
             raise
         login.said = "A tenant-bound login has statistics for the last hour only."
         return _stats(login, {}, backlog)
+
+
+def _timeline(login: Login, job_id: int, *, full_audit: bool) -> list[Any] | None:
+    """Return None if the audit log is too slow to search: the rest of the page, and its buttons, do not need it."""
+    try:
+        return login.ask(dashboard.job_timeline(job_id, full_audit=full_audit))
+    except QueryCanceled:
+        return None
+
+
+def _large_tables(login: Login) -> list[Any]:
+    return login.ask(inspect.large_tables_without_retention()) if "table_retention" in login.who.may else []
 
 
 def _live_runners(login: Login) -> list[Any]:

@@ -11,13 +11,16 @@ as $$
     format(p.warning, e.endpoint_id)
   from mdm.list_webhook_endpoints() e
   cross join lateral (
+    select concat(e.waiting, case when e.waiting = 1000 then ' or more' end, ' waiting'),
+      concat(e.dead, case when e.dead = 1000 then ' or more' end, ' dead')) c (waiting, dead)
+  cross join lateral (
     values
-      (e.state = 'disabled', 'disabled_endpoint', 1, e.waiting || ' waiting',
+      (e.state = 'disabled', 'disabled_endpoint', 1, c.waiting,
         'A webhook endpoint answered 410 and was disabled. Run "jobrunner webhooks enable %s", or delete it.'),
-      (e.state = 'failing', 'failing_endpoint', 1, concat_ws(', ', e.waiting || ' waiting', left(e.last_error, 200)),
+      (e.state = 'failing', 'failing_endpoint', 1, concat_ws(', ', c.waiting, left(e.last_error, 200)),
         'Webhook endpoint %s keeps failing. Repair the consumer or correct its URL. To retry at once, run '
         '"jobrunner webhooks enable %1$s".'),
-      (e.dead > 0, 'dead_deliveries', e.dead, e.dead || ' dead',
+      (e.dead > 0, 'dead_deliveries', e.dead, c.dead,
         'A webhook endpoint has dead deliveries. Fix the cause, then run "jobrunner webhooks replay %s".')
   ) p (applies, name, amount, facts, warning)
   where p.applies

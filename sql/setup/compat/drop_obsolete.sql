@@ -178,5 +178,6 @@ drop function if exists
   mdm._jobs_ahead(mdm.aa_job, timestamptz),
   mdm._lane_behind_backlog(mdm._claim_lane, jsonb);
 drop function if exists
+  mdm._lock_dead(jsonb, int),
   mdm._react_to_cancel(mdm.aa_job, uuid),
   mdm._stop_locked(mdm.aa_job, text, uuid);

@@ -96,6 +96,13 @@ def test_replay_jobs_reports_superseded_jobs_and_leaves_them_dead(conn: Connecti
     assert status(conn, successor) == "pending"
 
 
+def test_superseded_jobs_do_not_use_up_the_limit(conn: Connection) -> None:
+    superseded = make_job(conn, "dlq", idempotency_key="k")["id"]
+    newer = make_job(conn, "dlq", idempotency_key="k", on_conflict="update")["id"]
+    assert outcomes(conn, {"all": True}, limit=1, dry_run=False) == {newer: "replayed"}
+    assert outcomes(conn, {"all": True}, limit=1, dry_run=False) == {superseded: "superseded"}
+
+
 def test_replay_jobs_skips_what_another_session_holds(conn: Connection, connect: Callable[..., Connection]) -> None:
     held, free = (make_job(conn, "dlq")["id"] for _ in range(2))
     other = connect(autocommit=False)

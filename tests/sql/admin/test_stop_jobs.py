@@ -16,12 +16,15 @@ from factories.jobs import (
     enqueue_many,
     heard,
     make_job,
+    make_kind,
     make_tenant,
     refused,
     snapshot,
     status,
     statuses,
+    value,
 )
+from factories.waits import start_parent, wait
 
 
 def outcomes(conn: Connection, job_filter: Any, **parameters: Any) -> dict[int, str]:
@@ -92,3 +95,42 @@ def test_stop_jobs_finds_a_tenants_jobs_behind_the_backlog_of_another(conn: Conn
     conn.execute(f"{flood} from generate_series(1, 20000)", [theirs])  # as many as one call reads
     job_id = enqueue(conn, tenant_id=ours)
     assert outcomes(conn, {"tenant_id": str(ours)}, limit=1) == {job_id: "would_stop"}
+
+
+def test_stop_jobs_leaves_what_stop_job_leaves_for_each(conn: Connection, tenant: Any) -> None:
+    make_kind(conn, "undo")
+    for kind in ("parent", "child", "reindex"):
+        make_kind(conn, kind, on_death="undo", react_to_cancel=True)
+    make_job(conn, "running", lock_key="a", tenant_id=tenant)
+    enqueue(conn, lock_key="a", tenant_id=tenant)
+    enqueue(conn, idempotency_key="shared")
+    enqueue_many(conn, "reindex", 101)  # more reactions than are enqueued together
+    wait(conn, start_parent(conn), {"job_kind": "child"}, {"job_kind": "child"})
+    wait(conn, claim_one(conn, "child"), {"job_kind": "reindex"})
+    traces = """select array(
+        select concat_ws(' ', id, status, last_error) from mdm.aa_job where job_kind <> 'undo'
+        union all select payload::text from mdm.aa_job where job_kind = 'undo'
+        union all select concat_ws(' ', object_id, tenant_id, payload) from mdm.aa_audit_log where action = 'job_stop'
+        union all select concat_ws(' ', job_id, state) from mdm.aa_job_wait
+        union all select distinct name from mdm.aa_job_wake_up
+        union all select distinct concat_ws(' ', 'event', waiter_id, child_id) from mdm.aa_job_wait_event
+        order by 1)"""
+    with conn.transaction(force_rollback=True):
+        for job_id in outcomes(conn, {"all": True}):
+            call(conn, "cancel_job", job_id=job_id, reason="flood")
+        one_by_one = value(conn, traces)
+    outcomes(conn, {"all": True}, dry_run=False, reason="flood")
+    assert value(conn, traces) == one_by_one
+    assert statuses(conn) == {"failed": 108, "pending": 108}
+
+
+@pytest.mark.slow
+def test_stop_jobs_finds_a_running_job_of_a_tenant_behind_those_of_others(conn: Connection, tenant: Any) -> None:
+    job_id = make_job(conn, "running", tenant_id=tenant)["id"]
+    conn.execute(
+        """insert into mdm.aa_job (job_kind, priority, max_attempts, attempts, status, lease_no, claimed_by, claimed_at)
+           select 'reindex', 100, 1, 1, 'running', 1000000 + g, 'w2', now() - interval '1 minute'
+           from generate_series(1, 20000) g"""
+    )
+    assert outcomes(conn, {"tenant_id": str(tenant)}) == {job_id: "would_stop"}
+    assert value(conn, "select value from mdm.v_job_health where item = 'running'") == "1000 or more"

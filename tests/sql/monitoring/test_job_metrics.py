@@ -55,6 +55,25 @@ def test_job_metrics_tells_the_age_of_the_oldest_due_job(conn: Connection, prior
     assert set(ages) == {kind for (kind,) in conn.execute("select job_kind from mdm.aa_job_kind")}
 
 
+def test_job_metrics_has_the_size_of_each_log_without_a_retention_even_if_it_is_locked(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
+    monitor = connect(role="mdm_monitor")
+    monitor.execute("set statement_timeout = '20s'")
+
+    def sizes() -> dict[str, float]:
+        return {row["metric"]: row["value"] for row in call(monitor, "job_metrics") if "untrimmed" in row["metric"]}
+
+    call(conn, "set_retention", table_name="aa_email_log", retention="1 year")
+    names = {"mdm_jobs_untrimmed_audit_log_bytes", "mdm_jobs_untrimmed_import_row_bytes"}
+    assert set(sizes()) == names
+    exact = value(conn, "select pg_total_relation_size('mdm.aa_audit_log')")
+    assert sizes()["mdm_jobs_untrimmed_audit_log_bytes"] == exact
+    with conn.transaction():
+        conn.execute("lock table mdm.aa_audit_log")
+        assert set(sizes()) == names
+
+
 def test_job_metrics_counts_live_runners_by_kind(conn: Connection) -> None:
     call(conn, "announce_runner", runner_id="r1", kinds=["reindex", "index_sync"])
     call(conn, "announce_runner", runner_id="r2", kinds=["reindex"])

@@ -9,6 +9,7 @@ import pytest
 
 from factories.dashboard import bind, enqueue_batch
 from factories.jobs import Connection, call, claim_one, enqueue, fail, finish, make_job, make_kind, make_tenant
+from factories.waits import send, start_parent, wait
 
 
 def events(conn: Connection, job_id: int, **options: Any) -> list[str]:
@@ -38,6 +39,16 @@ def test_job_timeline_lists_each_event_once(conn: Connection) -> None:
 def test_job_timeline_needs_no_audit_rows(conn: Connection) -> None:
     make_kind(conn, "reindex", audit_level="exceptions")
     assert events(conn, make_job(conn, "done")["id"]) == ["enqueued", "started", "done"]
+
+
+def test_job_timeline_names_the_sender_of_a_signal_in_a_platforms_own_log(conn: Connection) -> None:
+    parent = start_parent(conn)
+    wait(conn, parent, {"signal": "approval"})
+    send(conn, "approval")
+    with conn.transaction(force_rollback=True):
+        conn.execute("comment on table mdm.aa_audit_log is null; alter table mdm.aa_audit_log drop column id cascade")
+        timeline = call(conn, "job_timeline", job_id=parent["id"])
+    assert [row["actor"] for row in timeline if row["event"] == "signal"] == [conn.info.user]
 
 
 @pytest.mark.slow

@@ -246,3 +246,22 @@ def heard(conn: Connection, listener: Connection) -> list[str]:
             return kinds
         kinds.append(notification.payload)
     raise AssertionError("the last notification has not come")
+
+
+def add_ended(
+    conn: Connection,
+    count: int,
+    job_kind: str = KIND,
+    *,
+    state: str = "dlq",
+    tenant_id: UUID | None = None,
+    error: str | None = None,
+    days_ago: int = 0,
+) -> None:
+    """Insert many jobs that ended a millisecond apart, without their audit rows."""
+    conn.execute(
+        """insert into mdm.aa_job (job_kind, status, tenant_id, last_error, priority, max_attempts, completed_at)
+           select %s, %s::mdm.job_status, %s, %s, 100, 1, now() - make_interval(days => %s, secs => g / 1000.0)
+           from generate_series(%s::int, 1, -1) g""",
+        (job_kind, state, tenant_id, error, days_ago, count),
+    )

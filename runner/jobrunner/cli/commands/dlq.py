@@ -11,11 +11,12 @@ import typer
 from jobrunner.cli.actions import All, Outcomes, in_bulk, one_by_one
 from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, JobId, Reason, Yes, principal
 from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
-from jobrunner.cli.job_output import say_none, show_details, show_list
+from jobrunner.cli.job_output import say_cut, say_none, show_details, show_list
 from jobrunner.cli.output import cell
 from jobrunner.cli.session import open_session
 from jobrunner.cli.workflows import replay_notes
 from jobrunner.db.call import Call
+from jobrunner.db.queries import operator
 from jobrunner.db.queries.operator import (
     dead_jobs,
     discard_job,
@@ -26,6 +27,7 @@ from jobrunner.db.queries.operator import (
     replay_jobs,
     show_job,
 )
+from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.formatting import replay_warnings
 
@@ -76,11 +78,10 @@ def list_jobs(
         return
     with open_session(dsn, "mdm_monitor") as session:
         warn_of_unknown_kind(session, kind)
-        found = session.run(dead_jobs(filter, limit=limit))
+        found = session.run(dead_jobs(_latest_ids(session, filter, limit)))
     say_none(found, NONE)
-    if found and found[-1].id is None:
-        typer.echo(f"the last {found.pop().last_error.partition(':')[0]}: pass --kind to search further", err=True)
     show_list(found, COLUMNS, as_json=as_json)
+    say_cut(found, limit)
 
 
 @group.command("show")
@@ -134,10 +135,27 @@ _add("replay", "Retry dead jobs, with their attempts reset.", replay_job, replay
 _add("discard", "Permanently delete jobs. The audit log keeps their payloads.", discard_job, discard_jobs)
 
 
+def _latest_ids(session: Session, filter: dict[str, Any], limit: int) -> list[int]:
+    """Find the latest dead jobs that match, however many others have died since. One call scans only some."""
+    job_ids: list[int] = []
+    before = None
+    while True:
+        rows = session.run(operator.list_jobs(filter | {"status": "dlq"}, limit=limit - len(job_ids), before=before))
+        job_ids += [row.job_id for row in rows if row.job_id is not None]
+        if not rows or rows[-1].job_id is not None:
+            return job_ids
+        before = rows[-1].key
+
+
 def _list_groups(filter: dict[str, Any], limit: int, dsn: str | None, as_json: bool) -> None:
     """Show how many dead jobs there are for each kind and error pattern."""
     with open_session(dsn, "mdm_monitor") as session:
         warn_of_unknown_kind(session, filter.get("job_kind"))
-        found = session.run(group_dead_jobs(filter))[:limit]
-    say_none(found, NONE)
-    show_list(found, GROUP_COLUMNS, as_json=as_json)
+        groups = session.run(group_dead_jobs(filter))
+    say_none(groups, NONE)
+    show_list(groups[:limit], GROUP_COLUMNS, as_json=as_json)
+    if len(groups) > limit:
+        typer.echo(f"only the largest {limit:,} of {len(groups):,} groups are shown: raise --limit", err=True)
+    if before := operator.uncounted_before(groups):
+        counted = f"only the latest {operator.COUNTED_DEAD_JOBS:,} matching jobs are counted"
+        typer.echo(f"{counted}: for older ones, pass --before {before}", err=True)

@@ -30,7 +30,6 @@ from jobrunner.schema.objects import LOST_REMEDY, lost_relations, missing_object
 OK, SKIPPED, WARN, FAIL = "ok", "skipped", "warn", "fail"
 OLDEST_SERVER: Final = 150000
 SKEW_SECONDS: Final = 2.0
-LARGE_TABLE_BYTES: Final = 2**30
 READS_ALL: Final = "bound login with pg_read_all_data"  # an item of v_job_health
 # The autovacuum settings of aa_job. Without them, dead rows make claims slow.
 VACUUM: Final = {"autovacuum_vacuum_scale_factor": "0.01", "autovacuum_vacuum_cost_delay": "0"}
@@ -312,8 +311,7 @@ def snapshot(session: Session) -> Iterator[Finding]:
 
 def retention(session: Session) -> Iterator[Finding]:
     """Check that no stand-in table has grown large without a retention."""
-    unlimited = session.run(inspect.tables_without_retention())
-    large = [(table, size) for table, size_bytes, size in unlimited if size_bytes >= LARGE_TABLE_BYTES]
+    large = session.run(inspect.large_tables_without_retention())
     if large:
         found = ", ".join(f"{table} ({size})" for table, size in large)
         calls = ", ".join(f"mdm.set_retention('{table}', '1 year')" for table, _ in large)

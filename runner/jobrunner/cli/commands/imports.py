@@ -13,6 +13,7 @@ import psycopg
 import typer
 
 from jobrunner.cli.common import AsJson, Dsn
+from jobrunner.cli.job_output import say_cut
 from jobrunner.cli.output import cell, say, show, show_json, show_one
 from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
@@ -51,6 +52,7 @@ def list_imports(
         for one in found
     ]
     show(head, rows, as_json=as_json)
+    say_cut(rows, limit)
 
 
 @group.command("show")

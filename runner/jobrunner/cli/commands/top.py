@@ -19,14 +19,16 @@ from jobrunner.formatting import process, span
 
 WORK_SHARE: Final = 10  # the pause between refreshes is at least this many times a refresh's duration
 LONGEST: Final = 10  # running jobs that are shown
+COUNTED: Final = 10_000  # jobs of each kind and state
 
 
 class Part(NamedTuple):
-    """One table of the screen."""
+    """One table of the screen. `note` says what a bound has cut."""
 
     name: str
     head: Sequence[str]
     rows: Sequence[Sequence[Any]]
+    note: str = ""
 
 
 def top(
@@ -40,30 +42,37 @@ def top(
     if every < 0.5:
         raise typer.BadParameter("the interval must be at least 0.5s", param_hint="--every")
     with open_session(dsn, "mdm_monitor") as session:
-        if as_json:
-            show_json(
-                {part.name: [dict(zip(part.head, row, strict=True)) for row in part.rows] for part in look(session)}
-            )
-        elif sys.stdout.isatty():
+        if sys.stdout.isatty() and not as_json:
             _watch(session, every)
-        else:
-            for part in look(session):
-                show(part.head, part.rows)
+            return
+        parts = list(look(session))
+    if as_json:
+        show_json({part.name: [dict(zip(part.head, row, strict=True)) for row in part.rows] for part in parts})
+    for part in parts:
+        if not as_json:
+            show(part.head, part.rows)
+        if part.note:
+            typer.echo(part.note, err=True)
 
 
 def look(session: Session) -> Iterator[Part]:
     """Read what the screen shows: the kinds that have jobs, the longest running jobs, the runners."""
+    overview = session.run(job_overview(limit=COUNTED))
     kinds = [
         (kind.job_kind, kind.due, kind.later, kind.running, kind.dlq, kind.oldest_due, kind.state)
-        for kind in session.run(job_overview())
+        for kind in overview
         if kind.due or kind.later or kind.running or kind.dlq or kind.state != "open"
     ]
-    yield Part("kinds", ["kind", "due", "later", "running", "dead", "oldest due", "state"], kinds)
+    is_capped = any(COUNTED in (kind.due, kind.later, kind.running, kind.dlq) for kind in overview)
+    note = f"counts stop at {COUNTED:,}: `jobrunner status --json` counts all jobs" if is_capped else ""
+    yield Part("kinds", ["kind", "due", "later", "running", "dead", "oldest due", "state"], kinds, note)
     running = [
         (job.job_id, job.job_kind, job.tenant_name, f"{job.attempts}/{job.max_attempts}", job.at)
         for job in session.run(list_jobs({"status": "running"}, limit=LONGEST))
     ]
-    yield Part("running", ["job", "kind", "tenant", "attempt", "since"], running)
+    has_more = sum(kind.running for kind in overview) > LONGEST
+    note = f"only the {LONGEST} longest-running jobs are shown" if has_more else ""
+    yield Part("running", ["job", "kind", "tenant", "attempt", "since"], running, note)
     runners = [
         (
             process(each.runner_id),
@@ -81,7 +90,7 @@ def look(session: Session) -> Iterator[Part]:
 
 def _watch(session: Session, every: float) -> None:
     """Refresh the screen until Ctrl-C."""
-    from rich.console import Console, Group
+    from rich.console import Console, Group, RenderableType
     from rich.live import Live
 
     signal.signal(signal.SIGINT, signal.default_int_handler)  # nohup and scripts start us with SIGINT ignored
@@ -89,8 +98,10 @@ def _watch(session: Session, every: float) -> None:
         with Live(console=Console(file=sys.stdout), screen=True, auto_refresh=False) as live:
             while True:
                 began = monotonic()
-                parts = [table(part.head, part.rows, one_line=True) for part in look(session)]
-                live.update(Group(*(line for part in parts for line in (part, ""))), refresh=True)
+                lines: list[RenderableType] = []
+                for part in look(session):
+                    lines += [table(part.head, part.rows, one_line=True), f"{part.note}\n" if part.note else ""]
+                live.update(Group(*lines), refresh=True)
                 sleep(max(every, WORK_SHARE * (monotonic() - began)))
     except KeyboardInterrupt:
         pass

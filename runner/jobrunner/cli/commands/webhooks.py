@@ -12,7 +12,7 @@ from psycopg.errors import UndefinedFunction, UndefinedTable
 
 from jobrunner.cli.actions import confirmed
 from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, Reason, Yes, principal
-from jobrunner.cli.job_output import say_none, show_list
+from jobrunner.cli.job_output import say_cut, say_none, show_list
 from jobrunner.cli.output import say
 from jobrunner.cli.session import open_session
 from jobrunner.db.queries import webhooks
@@ -43,6 +43,9 @@ def list_endpoints(limit: Limit = 50, dsn: Dsn = None, as_json: AsJson = False) 
         found = session.run(webhooks.endpoints(limit))
     say_none(found, "there are no webhook endpoints")
     show_list(found, ENDPOINT_COLUMNS, as_json=as_json)
+    say_cut(found, limit)
+    if any(webhooks.COUNT_LIMIT in (each.waiting, each.dead) for each in found):
+        typer.echo(f"counts stop at {webhooks.COUNT_LIMIT:,}: there may be more deliveries", err=True)
 
 
 @group.command("dead")
@@ -57,6 +60,7 @@ def list_dead(
         found = session.run(webhooks.dead_deliveries(endpoint, limit))
     say_none(found, "no dead delivery matches")
     show_list(found, DEAD_COLUMNS, as_json=as_json)
+    say_cut(found, limit)
 
 
 @group.command()

@@ -208,18 +208,22 @@ def change_schedule(function: LiteralString, name: str, tenant_id: UUID | None) 
 
 
 def job_tenants() -> Call[list[Any]]:
-    """Return the open and dead jobs by tenant and kind, then the other tenants that have limits of their own."""
+    """Return the largest backlogs by tenant and kind, then other tenants with limits of their own, with the `total`."""
     return Call(
-        """select tenant_id, coalesce(t.tenant_name, l.tenant_name) as tenant_name, job_kind,
-             coalesce(pending, 0) as pending, coalesce(running, 0) as running, coalesce(dlq, 0) as dlq,
-             l.max_running, rps, l.burst, shared_limit, s.name is not null as is_shared,
-             coalesce(k.max_running_per_tenant, s.max_running_per_tenant) as max_running_per_tenant,
-             coalesce(k.max_rate_per_tenant, s.max_rate_per_tenant) as max_rate_per_tenant
-           from mdm.job_tenants() t
-           full join mdm.tenant_limits() l using (tenant_id, job_kind)
-           left join mdm.v_job_kind k using (job_kind)
-           left join mdm.v_job_shared_limit s on s.name = job_kind
-           order by t.pending desc nulls last, t.dlq desc, 2, job_kind
+        """select *
+           from (
+             select tenant_id, coalesce(t.tenant_name, l.tenant_name) as tenant_name, job_kind,
+               coalesce(pending, 0) as pending, coalesce(running, 0) as running, coalesce(dlq, 0) as dlq,
+               l.max_running, rps, l.burst, shared_limit, s.name is not null as is_shared,
+               coalesce(k.max_running_per_tenant, s.max_running_per_tenant) as max_running_per_tenant,
+               coalesce(k.max_rate_per_tenant, s.max_rate_per_tenant) as max_rate_per_tenant,
+               t.ordinality as place, l.tenant_id is not null as has_limits, count(*) over () as total
+             from mdm.job_tenants(null) with ordinality t
+             full join mdm.tenant_limits() l using (tenant_id, job_kind)
+             left join mdm.v_job_kind k using (job_kind)
+             left join mdm.v_job_shared_limit s on s.name = job_kind) r
+           where place <= 100 or has_limits
+           order by place, tenant_name, job_kind
            limit 300""",
         list,
         named=True,

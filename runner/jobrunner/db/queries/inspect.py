@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from jobrunner.db.call import Call, Rows
+
+LARGE_TABLE_BYTES: Final = 2**30
 
 
 class Login(NamedTuple):
@@ -190,11 +192,14 @@ def free_indexers() -> Call[Rows]:
     )
 
 
-def tables_without_retention() -> Call[Rows]:
-    """Return the stand-in tables that keep their rows forever: name, size in bytes, and size with a unit."""
+def large_tables_without_retention() -> Call[Rows]:
+    """Return the large stand-in tables that keep their rows forever: name, and size with a unit."""
     return Call(
-        "select table_name, size_bytes, pg_size_pretty(size_bytes) from mdm.table_retention() where retention is null",
+        """select table_name, pg_size_pretty(size_bytes)
+           from mdm.table_retention()
+           where retention is null and size_bytes >= %(large)s""",
         list,
+        {"large": LARGE_TABLE_BYTES},
     )
 
 

@@ -19,19 +19,19 @@ JOB_COLUMNS: Final = """job_id, job_kind, tenant_id, tenant_name, status, attemp
     claimed_by, releases, recoveries, idempotency_key, lock_key"""
 # The latest time that Python can hold in every time zone.
 LATEST_TIME: Final = datetime.max.replace(tzinfo=UTC) - timedelta(days=1)
+COUNTED_DEAD_JOBS: Final = 10_000  # where group_dead_jobs stops
 
 
-def dead_jobs(filter: Mapping[str, Any], *, limit: int) -> Call[list[Any]]:
-    """List the dead jobs that match a filter of replay_jobs, newest first. A last row without id: see list_jobs."""
+def dead_jobs(job_ids: Sequence[int]) -> Call[list[Any]]:
+    """Return those of these jobs that are dead, with their payloads, newest first."""
     return Call(
-        """select d.id, d.job_kind, d.tenant_id, d.tenant_name, d.attempts, d.max_attempts, d.completed_at,
-             l.last_error, d.payload, d.priority, d.idempotency_key, d.context, d.claimed_by, d.recoveries, d.created_at
-           from mdm.list_jobs(%(filter)s, %(limit)s) l
-           left join mdm.v_job_dlq d on d.id = l.job_id
-           where d.id is not null or l.job_id is null
-           order by l.job_id is null, d.completed_at desc, d.id desc""",
+        """select id, job_kind, tenant_id, tenant_name, attempts, max_attempts, completed_at, last_error, payload,
+             priority, idempotency_key, context, claimed_by, recoveries, created_at
+           from mdm.v_job_dlq
+           where id = any (%(job_ids)s::bigint[])
+           order by completed_at desc, id desc""",
         list,
-        {"filter": Jsonb({**filter, "status": "dlq"}), "limit": limit},
+        {"job_ids": list(job_ids)},
         named=True,
     )
 
@@ -40,6 +40,19 @@ def group_dead_jobs(filter: Mapping[str, Any]) -> Call[list[Any]]:
     """Count the dead jobs by kind and error pattern. A group's job_kind and similar_error can be used as a filter."""
     columns = "jobs, job_kind, similar_error, tenants, first_at, last_at, last_job_id"
     return function_call("group_dead_jobs", list, columns, filter=Jsonb(filter))
+
+
+def uncounted_before(groups: Sequence[Any]) -> str | None:
+    """Return the completed_before that continues these rows of group_dead_jobs, or None if they count every match.
+
+    It includes the oldest job that was counted, because others may have died in the same microsecond.
+    """
+    if sum(group.jobs for group in groups) < COUNTED_DEAD_JOBS:
+        return None
+    oldest: datetime = min(group.first_at for group in groups)
+    if any(group.last_at > oldest for group in groups):  # or else the next call would count the same jobs
+        oldest += timedelta.resolution
+    return oldest.astimezone(UTC).isoformat()
 
 
 def list_jobs(filter: Mapping[str, Any], *, limit: int, before: Any = None) -> Call[list[Any]]:
