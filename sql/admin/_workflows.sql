@@ -129,9 +129,10 @@ begin
       from mdm.aa_job j
       where j.id = any (c_first_id || array(
           select c.job_id from mdm.aa_job_continuation c where c.first_id = c_first_id))
-        and (j.idempotency_key is not null) is true) k
+      offset 0) k  -- inside, the condition on the key would let the planner read the whole index of keys
     cross join lateral mdm._newest_of_key(p_job.tenant_id, k.job_kind, k.idempotency_key) n
-    where mdm._first_job(n.o_id) <> c_first_id
+    where k.idempotency_key is not null
+      and mdm._first_job(n.o_id) <> c_first_id
     limit 1);
 end
 $$;
