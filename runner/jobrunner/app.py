@@ -531,7 +531,7 @@ class Jobs(Mapping[str, Handler]):
             transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
             ids: Up to 10,000 job IDs. Unknown ones are left out.
             tenant_id: The tenant of the jobs. None matches only jobs without a tenant; unless you give `ids`, a page
-                then searches only the next 100,000 jobs.
+                then finds done jobs only among the next 100,000 jobs, and can be short although more follow.
             kind: A kind or its name, or several. The default is all, also those of other `Jobs` objects.
             status: "pending", "running", "done", "dead" (or "dlq") or "cancelled" (or "failed"), or several.
             before: The last `job_id` of the previous page.

@@ -54,7 +54,8 @@ $$;
 comment on function mdm._newest_jobs_of_tenant(uuid, text[], mdm.job_status[], bigint, int) is
   'Returns the highest IDs below p_before of a tenant''s jobs, whether or not the login may see them. Private.';
 
--- An index of these would slow down every plain job, so the search is bounded instead.
+-- An index of these would slow down every plain job, so the next jobs by ID are searched first. Beyond those, the
+-- indexes of each status find all but the done jobs, which are too many to sort.
 create or replace function mdm._newest_jobs_without_tenant(
   p_kinds text[],
   p_states mdm.job_status[],
@@ -69,8 +70,9 @@ set jit = off
 as $$
 declare
   c_searched constant int := 100000;
+  v_ids bigint[];
 begin
-  return array(
+  v_ids := array(
     select n.id
     from (
       select j.id, j.tenant_id, j.job_kind, j.status
@@ -81,8 +83,32 @@ begin
     where n.tenant_id is null and n.job_kind = any (p_kinds) and n.status = any (p_states)
     order by n.id desc
     limit p_limit);
+  -- Older jobs on a short page would make the next page skip the done jobs in between.
+  if cardinality(v_ids) = p_limit or (v_ids <> '{}' and 'done' = any (p_states)) then
+    return v_ids;
+  end if;
+
+  v_ids := array(
+    select n.id
+    from unnest(p_kinds) k (job_kind)
+    cross join lateral (
+      select u.id, u.tenant_id
+      from mdm._unparked_jobs(k.job_kind, mdm._times_since('-infinity')) u
+      where 'pending' = any (p_states)
+      union all
+      select p.id, p.tenant_id from mdm._parked_jobs(k.job_kind) p where 'pending' = any (p_states)
+      union all
+      select r.id, r.tenant_id from mdm._claimed_jobs(k.job_kind) r where 'running' = any (p_states)
+      union all
+      select j.id, j.tenant_id
+      from mdm._all_jobs j
+      where p_states && '{dlq,failed}'
+        and j.status in ('dlq', 'failed') and j.status = any (p_states) and j.job_kind = k.job_kind
+      offset 0) n
+    where n.tenant_id is null and n.id < p_before);
+  return array(select n.id from (select unnest(v_ids)) n (id) order by n.id desc limit p_limit);
 end
 $$;
 
 comment on function mdm._newest_jobs_without_tenant(text[], mdm.job_status[], bigint, int) is
-  'Like _newest_jobs_of_tenant, but searches only the 100,000 jobs before p_before. Private.';
+  'Like _newest_jobs_of_tenant, but finds done jobs only among the 100,000 jobs before p_before. Private.';

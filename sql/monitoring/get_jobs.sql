@@ -68,4 +68,5 @@ comment on function mdm.get_jobs(jsonb, int) is
   'Returns up to p_limit (1 to 10,000) jobs, newest first. Each has the columns of get_job, continued_as from '
   'get_successor, and waiting from get_job_wait. p_filter needs job_ids (an array) or tenant_id (null for jobs without '
   'one), and may have job_kinds and statuses (arrays) and before (the last ID of the previous page). Without job_ids, '
-  'a page of jobs without a tenant searches only the next 100,000 jobs. Raises MJ005 for an invalid argument.';
+  'a page finds done jobs without a tenant only among the next 100,000 jobs, and it can be short although more '
+  'follow. Raises MJ005 for an invalid argument.';
