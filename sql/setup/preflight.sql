@@ -14,3 +14,4 @@
 \ir check_names.sql
 \ir ../platform/references.sql
 \ir ../platform/needs.sql
+\ir announce_index_builds.sql

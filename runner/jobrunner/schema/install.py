@@ -133,6 +133,8 @@ def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) 
         if not is_installed:
             prepare(conn)
             run_files(conn, phase_files("preflight", engine_only=engine_only))
+        elif pending:
+            run_files(conn, ["setup/announce_index_builds.sql"])
         return report
 
 

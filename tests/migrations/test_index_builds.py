@@ -1,0 +1,54 @@
+"""An upgrade says beforehand that it will stop the queue to build an index."""
+
+import re
+import subprocess
+import sys
+
+from jobrunner import schema
+from servers.cluster import ROOT
+
+ANNOUNCEMENTS = ROOT / "sql" / "setup" / "announce_index_builds.sql"
+UNDO = """
+    drop index mdm.ix_aa_job_tenant_history;
+    delete from mdm.aa_schema_migration where id = '0055_tenant_history';
+    delete from mdm._yoyo_migration where migration_id = '0055_tenant_history'"""
+# One job on each page.
+GROW = """
+    alter table mdm.aa_job set (fillfactor = 10);
+    insert into mdm.aa_job (job_kind, priority, max_attempts, last_error)
+    select 'reindex', 100, 1, repeat('x', 500) from generate_series(1, 6500)"""
+
+
+def migrate(dsn, *options):
+    """Run the real command, because in this process pytest would take its log."""
+    command = [sys.executable, "-m", "jobrunner", "migrate", "--dsn", dsn, *options]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def test_migrate_announces_a_long_build_and_names_the_concurrent_one(fresh_dsn, connect, caplog):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute(UNDO)
+    schema.check(fresh_dsn)
+    conn.execute(GROW)
+    checked = migrate(fresh_dsn, "--check")
+    assert checked.returncode == 3
+    [statement] = re.findall(r"create index concurrently .* completed_at is not null", checked.stderr)
+    assert statement in (ROOT / "docs" / "reference" / "older-upgrades.md").read_text(encoding="utf-8")
+
+    migrated = migrate(fresh_dsn)
+    assert migrated.returncode == 0
+    assert migrated.stderr.count("0055_tenant_history builds an index on mdm.aa_job") == 1
+
+    conn.execute(UNDO)
+    conn.execute(statement)
+    schema.check(fresh_dsn)
+    assert "builds an index" not in caplog.text, "the table was small, and then the index existed"
+
+
+def test_every_later_index_on_a_table_that_grows_with_the_jobs_is_announced():
+    built = re.compile(r"create (?:unique )?index (\w+) on mdm\.(aa_job|aa_job_step|aa_job_value|aa_audit_log)\b")
+    announced = ANNOUNCEMENTS.read_text(encoding="utf-8")
+    for path in sorted((ROOT / "sql" / "migrations").glob("*.sql"))[9:]:  # the first release had nine
+        text = path.read_text(encoding="utf-8")
+        for index, table in built.findall(text):
+            assert f"create table mdm.{table} " in text or f"('{path.stem}', '{table}', '{index}'" in announced
