@@ -18,8 +18,7 @@ item (place, subject, item, value, warning) as (
   where k.oldest_due <= clock_timestamp()
     and not exists (select from incident w where w.job_kind = k.job_kind and w.name = 'long_wait')
   union all
-  select 1, k.job_kind, 'waiting for a lock key or limit',
-    concat(k.waiting, case when k.waiting = 1000 then ' or more' end), null
+  select 1, k.job_kind, 'waiting for a lock key or limit', k.waiting::text, null
   from kind k
   where k.waiting > 0
   union all
@@ -27,7 +26,7 @@ item (place, subject, item, value, warning) as (
   from kind k
   where k.due > 0 and (k.kind_limited or k.tenants_limited)
   union all
-  select 2, k.job_kind, 'running', concat(k.running, case when k.running = 1000 then ' or more' end), null
+  select 2, k.job_kind, 'running', k.running::text, null
   from kind k
   where k.running > 0
   union all
@@ -137,11 +136,11 @@ from (
     w.value, w.warning, w.summary, w.since, w.tenant_id, w.job_id, w.cause, w.is_critical
   from incident w
   union all
-  select 4, k.job_kind, 'given back more than 10 times',
-    concat(k.released_often, case when k.due + k.later >= 1000 then ' or more' end),
+  select 4, k.job_kind, 'given back more than 10 times', k.released_often::text,
     concat('Jobs are released repeatedly', ', such as job ' || j.job_id || ' (' || j.releases || ' times)',
       coalesce(': ' || rtrim(j.reason, '.') || '. Fix the cause, or cancel the job.',
-        '. Check for a low rate limit or restarting runners.')),
+        '. Check for a low rate limit or restarting runners.'),
+      case when k.due + k.later >= 1000 then ' Only the first 1,000 pending jobs were counted.' end),
     null, null, null, j.job_id, null, false
   from kind k
   cross join lateral jsonb_to_record(mdm.most_released_job(k.job_kind)) j (job_id bigint, releases int, reason text)
@@ -156,7 +155,7 @@ order by c.warning is null, c.is_critical desc, c.place, c.since, c.subject, c.i
 comment on view mdm.v_job_checks is 'The rows of v_job_health, with the details of mdm.job_incidents.';
 comment on column mdm.v_job_checks.subject is 'As in v_job_health.';
 comment on column mdm.v_job_checks.item is 'Name of the check.';
-comment on column mdm.v_job_checks.value is 'Current value.';
+comment on column mdm.v_job_checks.value is 'Current value. Counts of jobs stop at 1,000.';
 comment on column mdm.v_job_checks.warning is 'The problem and its remedy, or NULL if the check passed.';
 comment on column mdm.v_job_checks.summary is 'An incident in one line.';
 comment on column mdm.v_job_checks.since is 'When it began, if known.';

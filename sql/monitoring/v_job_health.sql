@@ -7,5 +7,5 @@ comment on view mdm.v_job_health is 'Health checks of the queue, the most seriou
 comment on column mdm.v_job_health.subject is
   'A job kind, or (runners), (upkeep), (schedules), (invariants), (tenants), (server).';
 comment on column mdm.v_job_health.item is 'Name of the check.';
-comment on column mdm.v_job_health.value is 'Current value.';
+comment on column mdm.v_job_health.value is 'Current value. Counts of jobs stop at 1,000.';
 comment on column mdm.v_job_health.warning is 'The problem and its remedy, or NULL if the check passed.';

@@ -133,4 +133,3 @@ def test_stop_jobs_finds_a_running_job_of_a_tenant_behind_those_of_others(conn: 
            from generate_series(1, 20000) g"""
     )
     assert outcomes(conn, {"tenant_id": str(tenant)}) == {job_id: "would_stop"}
-    assert value(conn, "select value from mdm.v_job_health where item = 'running'") == "1000 or more"
