@@ -1,6 +1,7 @@
 """One event loop for the async hooks and jobs that synchronous code runs, such as a test.
 
 A pool or client belongs to the loop that first used it, so that loop must outlive each job, as it does in a runner.
+Callers that overlap get separate loops, because a test's job may block its loop, or use what belongs to its thread.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import threading
 from collections.abc import Awaitable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager, nullcontext, suppress
+from itertools import count
 from typing import Any, Final, TypeVar
 
 from jobrunner.platforms import SIGNAL_CHECK_SECONDS, new_event_loop
@@ -23,18 +25,14 @@ class SharedLoop:
 
     def __init__(self) -> None:
         self.loop = new_event_loop()
+        self.caller = threading.Lock()  # held by the caller of `run`
         self._runner = threading.Lock()  # held by the thread that runs the loop
-        self._borrower = threading.Lock()
         self._is_unwanted = threading.Event()
         self._is_unwanted.set()
         threading.Thread(target=self._run_in_background, name="shared-loop", daemon=True).start()
 
     def run(self, awaitable: Awaitable[T], *, in_this_thread: bool) -> T:
-        """Await something on the loop, with the caller's context variables. An interrupt cancels it.
-
-        With `in_this_thread`, it can use what is tied to the caller's thread, such as a scoped session. That is not
-        possible if this thread has a running loop, or another thread is using this one.
-        """
+        """Await something on the loop, in this thread or in the background. The caller must hold `caller`."""
         outcome: Future[T] = Future()
         tasks: list[asyncio.Task[None]] = []
 
@@ -48,8 +46,8 @@ class SharedLoop:
             tasks.append(self.loop.create_task(settle()))
             tasks[0].add_done_callback(lambda _: outcome.cancel())  # in case it is cancelled before it begins
 
-        with self._borrowed() if in_this_thread else nullcontext(False) as is_borrowed:
-            wait_for = self._run_until if is_borrowed else _wait_for
+        wait_for = self._run_until if in_this_thread else _wait_for
+        with self._borrowed() if in_this_thread else nullcontext():
             self.loop.call_soon_threadsafe(start)
             try:
                 wait_for(outcome)
@@ -61,7 +59,7 @@ class SharedLoop:
 
     def started(self) -> asyncio.AbstractEventLoop:
         """Return the loop once a thread runs it. Older versions of asgiref take another loop if it is not running."""
-        self.run(asyncio.sleep(0), in_this_thread=False)
+        _wait_for(asyncio.run_coroutine_threadsafe(asyncio.sleep(0), self.loop))
         return self.loop
 
     def _run_in_background(self) -> None:
@@ -70,19 +68,15 @@ class SharedLoop:
                 self.loop.run_forever()
 
     @contextmanager
-    def _borrowed(self) -> Iterator[bool]:
-        """Take the loop from the background thread, and yield whether that was possible."""
-        if asyncio._get_running_loop() or not self._borrower.acquire(blocking=False):
-            yield False
-            return
+    def _borrowed(self) -> Iterator[None]:
+        """Take the loop from the background thread."""
         try:
             self._is_unwanted.clear()
             self._stop()
             with self._runner:
-                yield True
+                yield
         finally:
             self._is_unwanted.set()
-            self._borrower.release()
 
     def _run_until(self, future: Future[Any]) -> None:
         future.add_done_callback(lambda _: self._stop())
@@ -104,13 +98,35 @@ _loops: Final[dict[int, list[SharedLoop]]] = {}  # by process ID, because a thre
 
 def shared_loop() -> SharedLoop:
     """Return the loop for a caller that will block. Code that is on that loop itself gets another one."""
+    return next(_usable_loops())
+
+
+def run_shared(awaitable: Awaitable[T], *, in_this_thread: bool) -> T:
+    """Await something on the first loop that no other caller is using. An interrupt cancels it.
+
+    It has the caller's context variables. With `in_this_thread`, it can also use what is tied to the caller's thread,
+    such as a scoped session, unless that thread has a running loop.
+    """
+    loops = _usable_loops()
+    loop = next(loops)
+    while not loop.caller.acquire(blocking=False):
+        loop = next(loops)
+    try:
+        return loop.run(awaitable, in_this_thread=in_this_thread and asyncio._get_running_loop() is None)
+    finally:
+        loop.caller.release()
+
+
+def _usable_loops() -> Iterator[SharedLoop]:
+    """Yield the loops after the caller's own, and start more as they are needed."""
     running = asyncio._get_running_loop()
-    with _lock:
-        loops = _loops.setdefault(os.getpid(), [])
-        place = next((number for number, each in enumerate(loops, 1) if each.loop is running), 0)
-        if place == len(loops):
-            loops.append(SharedLoop())
-        return loops[place]
+    loops = _loops.setdefault(os.getpid(), [])
+    first = next((number for number, each in enumerate(loops, 1) if each.loop is running), 0)
+    for place in count(first):
+        with _lock:
+            if place == len(loops):
+                loops.append(SharedLoop())
+        yield loops[place]
 
 
 def keeps_running(loop: asyncio.AbstractEventLoop) -> bool:

@@ -13,7 +13,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from jobrunner import Jobs
 from jobrunner.deploy.registration import register
-from jobrunner.shared_loop import shared_loop
+from jobrunner.shared_loop import run_shared, shared_loop
 from jobrunner.testing import call, eager, run_due
 from orms import django_connection, url_of
 
@@ -23,7 +23,7 @@ def engine(dsn):
     """An engine with one connection, which belongs to the first loop that uses it."""
     engine = create_async_engine(url_of(dsn, "asyncpg"), pool_size=1, max_overflow=0)
     yield engine
-    shared_loop().run(engine.dispose(), in_this_thread=False)
+    run_shared(engine.dispose(), in_this_thread=False)
 
 
 def test_jobs_share_an_engine_however_they_are_run(conn, dsn, engine):
@@ -85,11 +85,26 @@ def test_job_runs_in_the_thread_of_its_hook_or_else_of_its_test(conn, dsn, has_h
     assert found == 10 * expected[-1:]
 
 
+def test_eager_jobs_of_overlapping_requests_stay_in_their_threads_and_do_not_block_each_other(dsn, connect):
+    jobs, both, stayed = Jobs(), threading.Barrier(2, timeout=60), []
+
+    @jobs.handler
+    async def meet(thread: int):
+        both.wait()  # blocks its loop, as a query on the request's connection would
+        await asyncio.sleep(0)
+        stayed.append(threading.get_ident() == thread)
+
+    register(dsn, jobs)
+    with eager(), ThreadPoolExecutor(2) as pool:
+        list(pool.map(lambda request: meet.enqueue(request, threading.get_ident()), [connect(), connect()]))
+    assert stayed == [True, True]
+
+
 def test_job_may_block_on_another_async_job():
     async def outer():
-        return shared_loop().run(asyncio.sleep(0, "inner"), in_this_thread=True)
+        return run_shared(asyncio.sleep(0, "inner"), in_this_thread=True)
 
-    assert shared_loop().run(outer(), in_this_thread=True) == "inner"
+    assert run_shared(outer(), in_this_thread=True) == "inner"
 
 
 @pytest.mark.parametrize("in_this_thread", [False, True])
@@ -106,11 +121,11 @@ def test_interrupt_cancels_the_job_and_leaves_the_loop_usable(in_this_thread):
     before = signal.signal(signal.SIGUSR1, signal.default_int_handler)
     try:
         with pytest.raises(KeyboardInterrupt):
-            shared_loop().run(hang(), in_this_thread=in_this_thread)
+            run_shared(hang(), in_this_thread=in_this_thread)
     finally:
         signal.signal(signal.SIGUSR1, before)
     assert ended
-    assert shared_loop().run(asyncio.sleep(0, "again"), in_this_thread=False) == "again"
+    assert run_shared(asyncio.sleep(0, "again"), in_this_thread=False) == "again"
 
 
 @pytest.mark.parametrize("has_hook", [False, True])

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from jobrunner.platforms import run_coroutine
-from jobrunner.shared_loop import shared_loop
+from jobrunner.shared_loop import run_shared, shared_loop
 
 T = TypeVar("T")
 
@@ -41,9 +41,9 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 def run_test_job(job: Awaitable[T], *, uses_django: bool, hook_loop: asyncio.AbstractEventLoop | None = None) -> T:
-    """Run an async job for a synchronous test helper. All such jobs get the same event loop, as in a runner."""
+    """Run an async job for a synchronous test helper. Successive jobs get the same event loop, as in a runner."""
     if not uses_django:  # what a hook has opened may be tied to the loop's own thread
-        return shared_loop().run(job, in_this_thread=hook_loop is None)
+        return run_shared(job, in_this_thread=hook_loop is None)
     # Django's queries must come back to this thread, which has the transaction. Only async_to_sync arranges that.
     from asgiref.sync import SyncToAsync, async_to_sync
 
