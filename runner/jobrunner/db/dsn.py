@@ -12,7 +12,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from jobrunner.db.connect_failures import remedy_for
-from jobrunner.db.parameters import has_ports, url_dsn
+from jobrunner.db.parameters import is_misread_by_libpq, url_dsn
 from jobrunner.errors import ConnectError, UsageError
 
 # A URL whose password ends too early: libpq would take the rest of it for the host or port, and name it in its error.
@@ -70,7 +70,7 @@ def _translated(dsn: str, source: str) -> str:
     url = URL.fullmatch(dsn)
     if url is None:
         return dsn
-    if not url["driver"] and not has_ports(parse_qs(url["query"]).get("host", ())):
+    if not url["driver"] and not is_misread_by_libpq(parse_qs(url["query"])):
         with suppress(psycopg.Error):
             conninfo_to_dict(dsn)
             return dsn

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from psycopg.conninfo import make_conninfo
@@ -47,9 +47,10 @@ def url_dsn(address: Mapping[str, Any], query: Query, source: str, *, may_have_d
     return libpq_dsn({**address, **given, **_hosts_and_ports(query), "sslmode": _ssl_mode(query, source)})
 
 
-def has_ports(hosts: Iterable[str]) -> bool:
-    """Recognize SQLAlchemy's ?host=a:5432&host=b:5433."""
-    return any(map(HOST_AND_PORT.fullmatch, hosts))
+def is_misread_by_libpq(query: Query) -> bool:
+    """Recognize SQLAlchemy's ?host=a:5432&host=b:5433, and several demands for TLS, of which libpq takes the last."""
+    demands = [value for key in (*TLS_MODE_KEYS, *TLS_FLAGS) for value in query.get(key, ())]
+    return len(demands) > 1 or any(map(HOST_AND_PORT.fullmatch, query.get("host", ())))
 
 
 def _keywords() -> set[str]:
