@@ -45,7 +45,7 @@ begin
       v_high := v_middle;
     end if;
   end loop;
-  return v_low;
+  return (select min(a.id) from mdm.aa_audit_log a where a.id >= v_low);  -- v_low may lie in a gap
 end
 $$;
 

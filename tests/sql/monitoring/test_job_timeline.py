@@ -41,6 +41,15 @@ def test_job_timeline_needs_no_audit_rows(conn: Connection) -> None:
     assert events(conn, make_job(conn, "done")["id"]) == ["enqueued", "started", "done"]
 
 
+def test_job_timeline_names_the_sender_of_a_signal_after_a_gap_in_the_audit_log(conn: Connection) -> None:
+    parent = start_parent(conn)
+    wait(conn, parent, {"signal": "approval"})
+    conn.execute("select nextval(pg_get_serial_sequence('mdm.aa_audit_log', 'id')) from generate_series(1, 5000)")
+    send(conn, "approval")
+    timeline = call(conn, "job_timeline", job_id=parent["id"])
+    assert [row["actor"] for row in timeline if row["event"] == "signal"] == [conn.info.user]
+
+
 def test_job_timeline_names_the_sender_of_a_signal_in_a_platforms_own_log(conn: Connection) -> None:
     parent = start_parent(conn)
     wait(conn, parent, {"signal": "approval"})
