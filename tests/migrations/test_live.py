@@ -27,7 +27,7 @@ WRITTEN = """
 """
 
 
-@pytest.fixture(params=["migrate", "psql"])
+@pytest.fixture(params=["migrate", pytest.param("psql", marks=pytest.mark.release)])
 def upgrade(request: pytest.FixtureRequest, pg_server: PgServer, fresh_dsn: str) -> Upgrade:
     """Install once more over what there is."""
 

@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import psycopg
+import pytest
 
 from devkit.aging import TENANTS, TRAFFIC
 from factories.floors import old_snapshot, report_old_snapshot, survey
@@ -12,6 +13,8 @@ from jobrunner.db.call import Call, nothing
 from jobrunner.db.queries import dashboard, maintenance, metrics, process, producer, worker
 from planner.clock import HISTORY, KINDS, NOT_BY_THE_CLOCK, pass_minutes
 from planner.plans import NEITHER_SWEEP_NOR_SURVEY, buffers
+
+pytestmark = pytest.mark.release  # test_old_snapshot.py has the same rule for fewer jobs and calls
 
 SQL = Path(__file__).resolve().parents[2] / "sql"
 
