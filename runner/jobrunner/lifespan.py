@@ -15,7 +15,6 @@ from typing import Any, Final
 from jobrunner.errors import JobrunnerError
 from jobrunner.job import traits_of
 from jobrunner.platforms import SIGNAL_CHECK_SECONDS
-from jobrunner.shared_loop import shared_loop
 
 USAGE: Final = "@jobs.lifespan takes a function without parameters that yields once, where the jobs are to run"
 
@@ -271,6 +270,8 @@ def _describe(error: BaseException) -> str:
 
 def _background_loop() -> asyncio.AbstractEventLoop:
     """Return the loop for async hooks that synchronous code opens, such as a test."""
+    from jobrunner.shared_loop import shared_loop  # an application that only enqueues does not load it
+
     return shared_loop().loop
 
 

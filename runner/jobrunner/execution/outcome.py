@@ -24,7 +24,6 @@ from jobrunner.errors import (
     Snooze,
     ungrouped,
 )
-from jobrunner.execution.finish_calls import is_unawaited_finish
 from jobrunner.execution.tracebacks import clear_locals, describe
 from jobrunner.execution.unfinished import raise_if_unfinished
 from jobrunner.job import Context, Handler, Job
@@ -162,6 +161,8 @@ async def await_result(handler: Awaitable[object]) -> object:
     """Await an async handler, and any coroutine that it returns: after `return work()`, the work is yet to be done."""
     result = await handler
     while inspect.iscoroutine(result):
+        from jobrunner.execution.finish_calls import is_unawaited_finish  # producers load this module, but not that
+
         if is_unawaited_finish(result):
             result.close()
             return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections import abc
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -31,8 +32,9 @@ from typing import (
 from uuid import UUID
 
 from jobrunner.payload.encoding import SCALARS, dump, pydantic_adapter
-from jobrunner.payload.timedeltas import from_iso
 
+# ISO 8601, without months or years, because their length varies.
+_DURATION: Final = re.compile(r"(-?)P(?!$)(?:(\d+)D)?(?:T(?!$)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+)(?:\.(\d{1,6}))?S)?)?")
 COLLECTIONS: Final[dict[Any, type]] = {
     **dict.fromkeys((list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
     **dict.fromkeys((set, abc.Set, abc.MutableSet), set),
@@ -124,7 +126,7 @@ class Decoder:
         if issubclass(base, PurePath):
             return _built(base, field, lambda: base(value))
         if issubclass(base, timedelta):
-            return _built(base, field, lambda: from_iso(base, value))
+            return _built(base, field, lambda: _read_duration(base, value))
         if isinstance(value, list) and issubclass(base, tuple):
             return self._tuple(hint, value, field)
         if isinstance(value, list) and base in COLLECTIONS:
@@ -330,3 +332,14 @@ def _names_in(schema: Any) -> Iterator[str]:
     elif isinstance(schema, dict | list | tuple):
         for part in schema.items() if isinstance(schema, dict) else schema:
             yield from _names_in(part)
+
+
+def _read_duration(cls: type[timedelta], text: str) -> timedelta:
+    """Read a duration in days, hours, minutes and seconds. Raises ValueError, TypeError or OverflowError."""
+    found = _DURATION.fullmatch(text)
+    if found is None:
+        raise ValueError("not an ISO 8601 duration")
+    sign, *whole, fraction = found.groups("")
+    days, hours, minutes, seconds = (int(sign + (each or "0")) for each in whole)
+    microseconds = int(sign + fraction.ljust(6, "0"))
+    return cls(days=days, hours=hours, minutes=minutes, seconds=seconds, microseconds=microseconds)

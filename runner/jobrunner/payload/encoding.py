@@ -13,8 +13,6 @@ from pathlib import PurePath
 from typing import Any, Final
 from uuid import UUID
 
-from jobrunner.payload.timedeltas import to_iso
-
 SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 LAZY_STRINGS: Final = ("__proxy__", "LazyString")  # the lazy translations of Django and Flask-Babel
 _STRING_OR_LARGE_FLOAT: Final = re.compile(r'"(?>(?:[^"\\]++|\\.)*)"|(\d(?:\.\d+)?e\+\d+)')
@@ -70,7 +68,7 @@ class Encoder:
         if isinstance(value, set | frozenset):
             return sorted((self._plain(each) for each in value), key=_encode)
         if isinstance(value, timedelta):
-            return to_iso(value)
+            return _iso_duration(value)
         if isinstance(value, PurePath):
             return str(value)
         if hasattr(value, "__get_pydantic_core_schema__"):
@@ -104,3 +102,15 @@ def _cached_adapter(annotation: Any) -> Any:
     from pydantic import TypeAdapter
 
     return TypeAdapter(annotation)
+
+
+def _iso_duration(value: timedelta) -> str:
+    """Return ISO 8601, such as "P2DT1H30M", "PT0.5S" or "-P1D". Seconds in a float would lose microseconds."""
+    length = abs(value)
+    minutes, seconds = divmod(length.seconds, 60)
+    hours, minutes = divmod(minutes, 60)
+    exact_seconds = f"{seconds}.{length.microseconds:06}".rstrip("0").removesuffix(".")
+    days = f"{length.days}D" if length.days else ""
+    clock = "".join(part for part in (f"{hours}H", f"{minutes}M", f"{exact_seconds}S") if part[:-1] != "0")
+    sign = "-" if value < timedelta(0) else ""
+    return f"{sign}P{days}T{clock}".removesuffix("T") if length else "PT0S"
