@@ -208,7 +208,6 @@ class Traits:
     kind_queue: str | None = None  # the label that --queues selects
     kind_bulk: Bulk | None = None
     kind_lifespans: Sequence[Any] = ()  # each a `lifespan.Lifespan`
-    unannotated_on_death: str | None = None  # the kind of its `on_death` handler, if that gets `dead` as a dict
     needs: Need | None = None
     cleanup_seconds: float | None = None  # how long it may take to stop after a cancellation
 
@@ -224,6 +223,9 @@ class Traits:
 
     kind_limits: Sequence[Any] = ()  # each a `settings.SharedLimit` that its `Jobs` declares, joined or not
     may_hang: bool = False  # so its jobs get only some of a runner's workers; see `worker.claim.reserve`
+
+    # New fields go last, because the positions are released.
+    unannotated_on_death: str | None = None  # the kind of its `on_death` handler, if that gets `dead` as a dict
 
 
 _TRAIT_DEFAULTS: Final = {each.name: each.default for each in fields(Traits)}
