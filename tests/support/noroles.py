@@ -27,6 +27,7 @@ NOT_APPLICABLE = {
     "test_bound_login_is_not_told_of_another_tenants_job",
     "test_bound_login_that_may_read_all_tables_sees_its_tenants_jobs_only",
     "test_job_metrics_reports_the_time_since_maintenance",
+    "test_job_metrics_has_the_size_of_each_log_without_a_retention_even_if_it_is_locked",
     "test_doctor_warns_of_a_large_table_without_retention",
     "test_monitor_reads_redacted_snapshots_of_its_own_tenant",
     "test_enum_has_the_specified_values",
