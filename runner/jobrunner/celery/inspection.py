@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from datetime import datetime
@@ -14,8 +15,10 @@ from jobrunner.celery import internals, messages
 from jobrunner.celery.db import Database
 from jobrunner.celery.routing import OTHER_QUEUES
 from jobrunner.errors import PermanentError
+from jobrunner.logs import event
 
 QUESTIONS: Final = ("ping", "stats", "active_queues", "registered", "active", "reserved", "scheduled", "query_task")
+MOST_SCHEDULED: Final = 10_000  # where mdm.inspect_celery stops
 
 Row = Mapping[str, Any]
 
@@ -31,7 +34,10 @@ def answer(app: Any, database: Database, question: str, arguments: Row, destinat
             tasks[_host(task)].append({**task, "state": "active" if task["started_at"] else "reserved"})
     if question in ("scheduled", "query_task"):  # no worker holds these, so each goes to the first that could run it
         serving = {kind: host for host in reversed(hosts) for runner in hosts[host] for kind in runner["kinds"]}
-        for task in database.inspect("scheduled"):
+        scheduled = database.inspect("scheduled")
+        if len(scheduled) >= MOST_SCHEDULED:
+            event(logging.WARNING, "celery_inspect_cut_short", question=question, tasks=len(scheduled))
+        for task in scheduled:
             tasks[serving.get(task["job_kind"], "")].append({**task, "state": "scheduled"})
     names = maybe_list(destination) or [f"celery@{host}" for host in hosts]
     return [

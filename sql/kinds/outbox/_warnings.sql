@@ -8,7 +8,9 @@ as $$
     -- Only the host, because the rest of a URL may hold a credential.
     format('%s of tenant %s: %s', substring(e.url from '://(?:[^/?#]*@)?([^/?#]*)'),
       coalesce(e.tenant_name, e.tenant_id::text), p.facts),
-    format(p.warning, e.endpoint_id)
+    concat(format(p.warning, e.endpoint_id), case
+      when count(*) over () > 100 then ' Only 100 such warnings are shown: see "jobrunner webhooks list".'
+    end)
   from mdm.list_webhook_endpoints() e
   cross join lateral (
     select concat(e.waiting, case when e.waiting = 1000 then ' or more' end, ' waiting'),

@@ -47,6 +47,16 @@ def test_events_wait_while_a_410_has_disabled_the_endpoint(conn, tenant):
     assert warnings(conn) == []
 
 
+@pytest.mark.parametrize(("endpoints", "is_cut"), [(100, False), (101, True)])
+def test_warnings_say_when_they_leave_out_endpoints(conn, tenant, endpoints, is_cut):
+    for _ in range(endpoints):
+        make_endpoint(conn, tenant)
+    make_event(conn, tenant)
+    while dispatch(conn, 410):
+        pass
+    assert ["Only 100 such warnings" in one["warning"] for one in warnings(conn)] == [is_cut] * 100
+
+
 def test_events_of_a_disabled_endpoint_die_after_80_hours_and_can_be_replayed(conn, tenant):
     endpoint_id = make_endpoint(conn, tenant)
     events = [make_event(conn, tenant)]
