@@ -26,7 +26,7 @@ OVERVIEW_COOL_DOWNS: Final = 5
 KIND_COOL_DOWNS: Final = 50
 OVERVIEW_KINDS: Final = 12
 TENANT_ROWS: Final = 300
-TENANT_SAMPLE_JOBS: Final = 1000  # job_tenants never estimates a smaller backlog
+TENANT_SAMPLE_PAGES: Final = 1000  # job_tenants reads a smaller table whole
 TENANT_COUNTED_JOBS: Final = 10_000  # the running and the dead jobs of each kind that it counts
 WEBHOOK_ROWS: Final = 100
 SCHEDULE_ROWS: Final = 200
@@ -208,7 +208,9 @@ def tenants(login: Login, fields: Fields) -> Page:
     """Job counts by tenant and kind, or the tenants that match a search."""
     text = fields.get("q", "").strip()
     backlog = [] if text else login.ask_seldom(dashboard.job_backlog())
-    may_be_sampled = sum(kind.due + kind.later for kind in backlog) >= TENANT_SAMPLE_JOBS
+    pages = login.ask(dashboard.job_table_pages())
+    # job_tenants samples once there is a pending job for each page. Allow for the error of the backlog's own estimate.
+    may_be_sampled = pages > TENANT_SAMPLE_PAGES and sum(kind.due + kind.later for kind in backlog) >= pages / 2
     return "tenants.html", {
         "sampled": [kind.job_kind for kind in backlog if may_be_sampled and (kind.due or kind.later)],
         "cut_running": [kind.job_kind for kind in backlog if kind.running >= TENANT_COUNTED_JOBS],

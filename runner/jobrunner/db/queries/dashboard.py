@@ -207,6 +207,11 @@ def change_schedule(function: LiteralString, name: str, tenant_id: UUID | None) 
     return function_call(function, value, name=name, tenant_id=tenant_id)
 
 
+def job_table_pages() -> Call[int]:
+    """Return the size of aa_job in pages, which decides whether job_tenants counts or estimates."""
+    return Call("select pg_relation_size('mdm.aa_job') / current_setting('block_size')::int", lambda rows: rows[0][0])
+
+
 def job_tenants() -> Call[list[Any]]:
     """Return the largest backlogs by tenant and kind, then other tenants with limits of their own, with the `total`."""
     return Call(
