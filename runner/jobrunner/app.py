@@ -23,7 +23,7 @@ from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
 from jobrunner.durations import parse_duration
 from jobrunner.job import Handler
-from jobrunner.kind import OBSERVERS, Asynchronous, BatchCallback, Kind, P, Q, R, Schedule, Shared, send_jobs
+from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule, Shared, observed, send_jobs
 from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
@@ -618,11 +618,7 @@ class Jobs(Mapping[str, Handler]):
         from jobrunner.client.lookups import retry
 
         transaction, job_id = self._shared.connection.pair(transaction, job_id)
-        if not OBSERVERS:
-            return retry(transaction, job_id, tenant_id, reason)
-        for kind in self._kinds.values():  # eager mode runs the job and its replayed children, of whatever kinds
-            OBSERVERS[-1].described(kind)
-        return OBSERVERS[-1].enqueue(transaction, lambda: retry(transaction, job_id, tenant_id, reason))
+        return observed(transaction, lambda: retry(transaction, job_id, tenant_id, reason), self._kinds.values())
 
     @overload
     def counts(self, transaction: Asynchronous, *, kind: str | None = None) -> Coroutine[Any, Any, JobCounts]: ...
@@ -649,7 +645,7 @@ class Jobs(Mapping[str, Handler]):
         """The `Schedules` that the application creates at run time, such as one for each customer."""
         from jobrunner.schedules import Schedules
 
-        return Schedules(self._shared.connection)
+        return Schedules(self._shared.connection, self._kinds.values())
 
     @overload
     def create_tenant(

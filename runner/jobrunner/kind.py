@@ -9,7 +9,7 @@ import copy
 import functools
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import (
     TYPE_CHECKING,
@@ -381,7 +381,16 @@ def send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callabl
     """Run a statement that enqueues jobs, as `query` does."""
     run = functools.partial(query, transaction, sql, document, read, writes="job enqueued")
     send = functools.partial(on_error, run, advise_migration)
-    return OBSERVERS[-1].enqueue(transaction, send) if OBSERVERS else send()
+    return observed(transaction, send)
+
+
+def observed(transaction: Any, send: Callable[[], Any], kinds: Iterable[Kind[..., Any]] = ()) -> Any:
+    """Call `send`, which makes jobs pending, and let eager mode run them. A stored job can be of any of `kinds`."""
+    if not OBSERVERS:
+        return send()
+    for kind in kinds:
+        OBSERVERS[-1].described(kind)
+    return OBSERVERS[-1].enqueue(transaction, send)
 
 
 def with_trace(job: dict[str, Any]) -> dict[str, Any]:

@@ -9,16 +9,17 @@ import builtins
 import json
 import re
 import sys
-from collections.abc import Coroutine, Mapping
+from collections.abc import Collection, Coroutine, Mapping
 from datetime import datetime, timedelta
+from operator import itemgetter
 from typing import Any, Final, Literal, TypedDict, Unpack, overload
 from uuid import UUID
 
 from jobrunner.client.default import DefaultConnection
 from jobrunner.client.granted import UNFIT_IN_NAME, query_granted
-from jobrunner.client.queries import CHANGE_SCHEDULE, GET_SCHEDULES, PREVIEW_SCHEDULE, SET_SCHEDULE
+from jobrunner.client.queries import CHANGE_SCHEDULE, GET_SCHEDULES, PREVIEW_SCHEDULE, RUN_APP_SCHEDULE, SET_SCHEDULE
 from jobrunner.errors import ScheduleError
-from jobrunner.kind import Asynchronous, BatchCallback
+from jobrunner.kind import Asynchronous, BatchCallback, Kind, observed
 from jobrunner.payload.decoding import load
 from jobrunner.payload.encoding import dump
 from jobrunner.settings import COLUMNS, checked_tenant_id, expression_of, interval_text
@@ -61,8 +62,9 @@ class Schedules:
         jobs.schedules.set(session, "weekly", "0 9 * * mon", report.options(tenant_id=tenant).new(account_id=7))
     """
 
-    def __init__(self, connection: DefaultConnection) -> None:
+    def __init__(self, connection: DefaultConnection, kinds: Collection[Kind[..., Any]] = ()) -> None:
         self._connection = connection
+        self._kinds = kinds
 
     @overload
     def set(
@@ -152,6 +154,36 @@ class Schedules:
         """
         transaction = self._connection.get() if transaction is None else transaction
         return query_granted(transaction, GET_SCHEDULES, dump({"tenant_id": checked_tenant_id(tenant_id)}), _read_list)
+
+    @overload
+    def run(
+        self, transaction: Asynchronous, name: str, /, *, tenant_id: Tenant = None
+    ) -> Coroutine[Any, Any, int | None]: ...
+    @overload
+    def run(self, transaction: object, name: str, /, *, tenant_id: Tenant = None) -> int | None: ...
+    @overload
+    def run(self, name: str, /, *, tenant_id: Tenant = None) -> int | None: ...
+    def run(self, *args: Any, tenant_id: UUID | str | None = None) -> Any:
+        """Start an extra run when you commit, and return its job's ID, or None if there is no such schedule.
+
+        The next scheduled time stays, and a paused schedule runs too. If the schedule has `overlap=False` and its
+        previous job has not finished, nothing is enqueued, and you get the ID of that job.
+
+        Raises:
+            PermissionError: The login lacks `execute` on `mdm.run_app_schedule`.
+
+        Example:
+            job_id = jobs.schedules.run(session, "weekly", tenant_id=tenant)
+        """
+        transaction, (name,) = self._split(args, 'run(session, "weekly")', 1)
+        wanted = dump(_key(name, tenant_id))
+
+        def send() -> Any:
+            return query_granted(
+                transaction, RUN_APP_SCHEDULE, wanted, itemgetter(0), writes="job enqueued", needs="run_app_schedule"
+            )
+
+        return observed(transaction, send, self._kinds)
 
     @overload
     def pause(
@@ -244,7 +276,7 @@ class Schedules:
     def _change(self, action: str, args: tuple[Any, ...], tenant_id: Tenant) -> Any:
         transaction, (name,) = self._split(args, f'{action}(session, "weekly")', 1)
         arguments = dump({"action": action, **_key(name, tenant_id)})
-        return query_granted(transaction, CHANGE_SCHEDULE, arguments, lambda rows: rows[0], writes="change made")
+        return query_granted(transaction, CHANGE_SCHEDULE, arguments, itemgetter(0), writes="change made")
 
     def _split(self, args: tuple[Any, ...], example: str, count: int) -> tuple[Any, tuple[Any, ...]]:
         transaction, args = self._connection.split(args)

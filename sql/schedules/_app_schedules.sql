@@ -1,5 +1,6 @@
--- Checking and describing the schedules that an application keeps at run time. Their names and times often come from a
--- customer's form. So a mistake in those is returned instead of raised, which would abort the caller's transaction.
+-- Checking, describing and locking the schedules that an application keeps at run time. Their names and times often
+-- come from a customer's form. So a mistake in those is returned instead of raised, which would abort the caller's
+-- transaction.
 
 create or replace function mdm._form_problem(p_field text, p_cause text, p_remedy text)
 returns jsonb
@@ -155,3 +156,21 @@ $$;
 
 comment on function mdm._describe_schedule(mdm.aa_job_schedule) is
   'Returns what an application sees of its schedule. Private.';
+
+create or replace function mdm._lock_app_schedule(p_name text, p_tenant_id uuid)
+returns mdm.aa_job_schedule
+language plpgsql
+as $$
+declare
+  v_schedule mdm.aa_job_schedule;
+begin
+  -- Lock no other schedule: it would not run until the caller's transaction ends.
+  if exists (select from mdm.get_app_schedules(p_tenant_id, coalesce(p_name, ''))) then
+    v_schedule := mdm._lock_schedule_if_exists(p_name, p_tenant_id);
+  end if;
+  return case when v_schedule.from_app then v_schedule end;
+end
+$$;
+
+comment on function mdm._lock_app_schedule(text, uuid) is
+  'Locks and returns a schedule from mdm.set_app_schedule, or NULL. Private.';

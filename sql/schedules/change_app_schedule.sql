@@ -15,11 +15,8 @@ begin
   if coalesce(p_action, '') not in ('pause', 'resume', 'drop') then
     perform mdm._raise('MJ005', format('p_action is %L', left(p_action, 50)), null, 'Use pause, resume or drop.');
   end if;
-  -- Lock no other schedule: it would not run until the caller's transaction ends.
-  if exists (select from mdm.get_app_schedules(p_tenant_id, coalesce(p_name, ''))) then
-    v_schedule := mdm._lock_schedule_if_exists(p_name, p_tenant_id);
-  end if;
-  if v_schedule.from_app is not true then
+  v_schedule := mdm._lock_app_schedule(p_name, p_tenant_id);
+  if v_schedule.id is null then
     return false;
   end if;
   case p_action

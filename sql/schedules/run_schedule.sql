@@ -12,18 +12,13 @@ set jit = off
 as $$
 declare
   v_schedule mdm.aa_job_schedule := mdm._lock_schedule(p_name, p_tenant_id);
-  v_job_id bigint := mdm._enqueue_scheduled(v_schedule, null, null, p_actor_principal_id);
+  v_job_id bigint := mdm._run_schedule_now(v_schedule, p_actor_principal_id);
 begin
   if v_job_id is null then
     perform mdm._raise('MJ004',
       format('job %s of schedule %L has not finished', mdm._latest_job(v_schedule.last_job_id), p_name),
       'The schedule does not allow overlapping runs.', 'Wait for that job, or cancel it with mdm.stop_job.');
   end if;
-  update mdm.aa_job_schedule s
-  set (last_at, last_job_id) = (clock_timestamp(), v_job_id)
-  where s.id = v_schedule.id;
-  perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,
-    jsonb_build_object('run_now', true, 'job_id', v_job_id));
   return v_job_id;
 end
 $$;

@@ -21,6 +21,7 @@ CALLS = [
     "set_app_schedule('new', '@daily', jsonb_build_object('job_kind', 'report', 'tenant_id', {tenant}))",
     "get_app_schedules({tenant}, '{name}')",
     "get_app_schedules(gen_random_uuid())",
+    "run_app_schedule('{name}', {tenant})",
     "change_app_schedule('{name}', 'drop', {tenant})",
 ]
 

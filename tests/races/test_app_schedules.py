@@ -77,6 +77,60 @@ def test_deployment_leaves_the_schedule_that_a_request_is_creating(conn, overlap
     assert rows(conn, CRONS) == [{"cron": "@daily", "from_app": True}]
 
 
+def run_now(session):
+    return schedules.run(session, "report")
+
+
+def fire(session):
+    return call(session, "run_schedules")[0]["jobs"]
+
+
+@pytest.fixture
+def due_without_overlap(conn):
+    schedules.set(conn, "report", "@daily", report.new(), overlap=False)
+    conn.execute("update mdm.aa_job_schedule set next_at = '2026-01-01Z', due_at = '2026-01-01Z'")
+
+
+@pytest.mark.usefixtures("due_without_overlap")
+@pytest.mark.parametrize("first", [run_now, fire])
+def test_run_joins_the_one_that_another_transaction_is_starting(conn, overlap, first):
+    job_id = overlap(first, run_now)
+    assert rows(conn, "select id from mdm.aa_job") == [{"id": job_id}]
+
+
+@pytest.mark.usefixtures("due_without_overlap")
+def test_runner_adds_no_run_to_the_one_that_a_request_is_starting(conn, other, impatient):
+    job_id = run_now(other)
+    assert fire(impatient) == 0
+    other.commit()
+    assert fire(impatient) == 0
+    assert rows(conn, "select id from mdm.aa_job") == [{"id": job_id}]
+
+
+def test_double_click_on_connect_starts_one_run(conn, overlap):
+    def connect(session):
+        schedules.set(session, "report", "@daily", report.new(), overlap=False)
+        return run_now(session)
+
+    job_id = overlap(connect, connect)
+    assert rows(conn, "select id from mdm.aa_job") == [{"id": job_id}]
+
+
+def test_run_after_a_drop_finds_nothing(conn, overlap):
+    setting("@daily")(conn)
+    assert overlap(lambda session: schedules.drop(session, "report"), run_now) is None
+
+
+def test_run_leaves_the_schedule_by_which_an_operator_has_just_replaced_it(conn, overlap):
+    def replace(session):
+        call(session, "drop_schedule", name="report")
+        call(session, "set_schedule", name="report", cron="@daily", job_kind="report")
+
+    setting("@daily")(conn)
+    assert overlap(replace, run_now) is None
+    assert rows(conn, "select id from mdm.aa_job") == []
+
+
 def test_open_request_holds_up_no_other_schedule(conn, other, impatient):
     for name in ("report", "other"):
         schedules.set(conn, name, "@daily", report.new())

@@ -181,6 +181,9 @@ CASES = {
         "MJ005": """'nightly', '1m', '{{"job_kind": "plain", "idempotency_key": "k"}}'""",
         "MJ007": (BIND, """'nightly', '1m', '{{"job_kind": "plain"}}'"""),
     },
+    "run_app_schedule": {
+        "MJ003": (f"{SCHEDULE}; update mdm.aa_job_schedule set from_app = true; {DISABLE}", "'nightly'"),
+    },
     "change_app_schedule": {"MJ005": "'nightly', 'run'"},
     "preview_schedule": {"MJ005": """'1m', '{{"count": 0}}'"""},
     "rename_tenant": {"MJ007": (BIND, "'{other}', 'Acme'")},

@@ -41,7 +41,8 @@ ENGINE: Final = {
     ),
     "Schedule jobs": "set_schedule alter_schedule pause_schedule resume_schedule run_schedule drop_schedule next_time",
     "Create tenants and schedules in an application": (
-        "create_tenant rename_tenant set_app_schedule get_app_schedules change_app_schedule preview_schedule"
+        "create_tenant rename_tenant set_app_schedule get_app_schedules change_app_schedule run_app_schedule "
+        "preview_schedule"
     ),
     "Cancel, replay and delete jobs": (
         "cancel_job stop_job stop_jobs replay_job replay_jobs run_job_now retry_jobs discard_job discard_jobs "

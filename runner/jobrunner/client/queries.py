@@ -77,6 +77,9 @@ GET_SCHEDULES: Final = """
 CHANGE_SCHEDULE: Final = """
     select mdm.change_app_schedule(a.name, a.action, a.tenant_id)
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (name text, action text, tenant_id uuid)"""
+RUN_APP_SCHEDULE: Final = """
+    select mdm.run_app_schedule(a.name, a.tenant_id)
+    from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (name text, tenant_id uuid)"""
 PREVIEW_SCHEDULE: Final = """
     select mdm.preview_schedule(a.cron, a.options)::text
     from jsonb_to_record(cast(cast({} as text) as jsonb)) as a (cron text, options jsonb)"""

@@ -175,7 +175,8 @@ class _Eager:
 
 @contextmanager
 def _draining(enqueue: _Enqueue, answer: Any) -> Iterator[None]:
-    job_ids = [] if isinstance(answer, bool) else answer  # a signal enqueues nothing, but may wake a job
+    # A signal enqueues nothing, but may wake a job. A schedule that does not exist gives None.
+    job_ids = [] if answer is None or isinstance(answer, bool) else answer
     enqueue.job_ids = frozenset(job_ids if isinstance(job_ids, list) else [job_ids])
     enqueue.is_draining = True
     token = in_eager_job.set(True)
