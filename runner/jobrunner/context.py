@@ -148,9 +148,10 @@ class Context(Protocol):
     def give_way(self) -> None:
         """Between chunks, end this run if jobs of the same or a higher priority are waiting for a worker.
 
-        The job returns to the queue without using an attempt or a token. **The handler then starts again from the
-        top,** so its chunks must save its progress. The call does not wait for the database. It does nothing in the
-        run's first second, before the first chunk, while the job has uncommitted writes, or under `--once`.
+        The job returns to the queue without using an attempt. **The handler then starts again from the top,** so its
+        chunks must save its progress. The call does not wait for the database. It does nothing before the first chunk,
+        while the job has uncommitted writes, under a very slow rate, or under `--once`. A run lasts at least a second,
+        and five times as long as it took to reach its first chunk and its first call of this method.
 
         Raises:
             Snooze: The job gives way. Do not catch it.

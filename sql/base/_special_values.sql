@@ -71,6 +71,18 @@ $$;
 comment on function mdm._is_first_lease(bigint) is
   'Returns whether a job had not started since its enqueue or replay when it got this lease. Private.';
 
+-- The runner recognizes this text too, as GAVE_WAY.
+create or replace function mdm._yield_reason()
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select 'gave way to other jobs';
+$$;
+
+comment on function mdm._yield_reason() is 'Returns the reason with which yield_job releases a job. Private.';
+
 -- The errors of failed attempts are stored as steps, under names that handlers may not use.
 create or replace function mdm._attempt_step(p_lease_no bigint)
 returns text

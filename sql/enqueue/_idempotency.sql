@@ -1,5 +1,67 @@
 -- Idempotency keys. The jobs that share a key are its generations, numbered by key_no. Only the newest may run.
 
+-- An update must not be merged into a job that resumes from where it stopped. A workflow would keep the outcomes that
+-- it got for its old payload, and a job that has given way would not return to the rows that it has handled.
+create or replace function mdm._is_half_done(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set jit = off
+as $$
+begin
+  return mdm._is_workflow(p_job_id)
+    or exists (select from mdm.aa_job_step s where s.job_id = p_job_id and s.name = 'jobrunner.gave_way');
+end
+$$;
+
+comment on function mdm._is_half_done(bigint) is 'Returns whether a job has ever waited or given way. Private.';
+
+-- A job that is pending because it gave way goes on beside a newer job. Otherwise frequent requests would keep every
+-- generation from reaching its end. But only the oldest does so, or half-done generations would pile up.
+create or replace function mdm._resumes_beside_newer(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  v_job record;
+begin
+  select j.status, j.last_error, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no
+  into v_job
+  from mdm.aa_job j
+  where j.id = p_job_id;
+  if v_job.status <> 'pending' or v_job.last_error is distinct from 'released: ' || mdm._yield_reason() then
+    return false;
+  end if;
+  -- One branch with a tenant and one without, as in _newest_of_key. IS TRUE keeps the planner to the index of keys.
+  return not exists (
+    select
+    from mdm.aa_job o
+    where o.tenant_id = v_job.tenant_id
+      and o.job_kind = v_job.job_kind
+      and o.idempotency_key = v_job.idempotency_key
+      and o.key_no < v_job.key_no
+      and (o.completed_at is null) is true
+    union all
+    select
+    from mdm.aa_job o
+    where v_job.tenant_id is null
+      and o.tenant_id is null
+      and o.job_kind = v_job.job_kind
+      and o.idempotency_key = v_job.idempotency_key
+      and o.key_no < v_job.key_no
+      and (o.completed_at is null) is true);
+end
+$$;
+
+comment on function mdm._resumes_beside_newer(bigint) is
+  'Returns whether a job has just given way, and is the oldest unfinished generation of its key. Private.';
+
 -- Marks jobs done, with an audit row and the note "superseded by <id>", if their key has a newer generation: that job
 -- will do the work, with the newer payload. The caller has locked the rows. One query checks them all, because claims
 -- call this. A workflow goes on beside the newer job, as a running job does.
@@ -41,7 +103,7 @@ begin
     where g.idempotency_key is not null
     order by g.id
   loop
-    continue when mdm._is_workflow(v_job.id);
+    continue when mdm._is_workflow(v_job.id) or mdm._resumes_beside_newer(v_job.id);
     update mdm.aa_job j
     set status = 'done',
       completed_at = clock_timestamp(),
@@ -96,7 +158,7 @@ begin
   for no key update;
   if not found
     or v_job.status <> 'pending'
-    or mdm._is_workflow(p_job_id)
+    or mdm._is_half_done(p_job_id)
     -- It ran and was requeued meanwhile, and another producer added a generation. An update here would never run.
     or (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_key_no > v_job.key_no
   then
@@ -261,8 +323,7 @@ begin
     if o_job_id is not null and p_on_conflict <> 'update' then
       o_outcome := 'existing';
       return;
-    -- A workflow would keep the outcomes that it got for its old payload.
-    elsif p_on_conflict = 'update' and v_newest.o_status = 'pending' and not mdm._is_workflow(o_job_id) then
+    elsif p_on_conflict = 'update' and v_newest.o_status = 'pending' and not mdm._is_half_done(o_job_id) then
       v_updated := mdm._update_pending(o_job_id, p_payload, p_priority,
         case
           when p_max_wait is null then p_available_at

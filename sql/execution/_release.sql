@@ -31,13 +31,15 @@ language plpgsql
 as $$
 declare
   v_now timestamptz := clock_timestamp();
-  v_retired bigint[];
+  v_retired bigint[] := '{}'::bigint[];
   v_limited bigint[];
 begin
   if p_is_unstarted then
     perform mdm._refund_tokens(p_job_ids);
   end if;
-  v_retired := array(select r.id from mdm._retire_superseded(p_job_ids, null) r (id));
+  if p_reason is distinct from mdm._yield_reason() then  -- a job that gives way counts as running
+    v_retired := array(select r.id from mdm._retire_superseded(p_job_ids, null) r (id));
+  end if;
   with released as (
     update mdm.aa_job j
     set status = 'pending',
@@ -173,38 +175,3 @@ $$;
 comment on function mdm._release_unknown(text, bigint[], timestamptz) is
   'Releases the running jobs of a worker, except p_known_ids and locked ones, and returns their ids. Those that were '
   'claimed after p_unstarted_after have not started. Private.';
-
--- A job that gives way becomes due now, so that long jobs take turns and its run does not count as a long wait. But it
--- stays ahead of the jobs that would take its lock key, or the token that it gets back.
-create or replace function mdm._due_time_after_yield(p_job_id bigint)
-returns timestamptz
-language plpgsql
-as $$
-declare
-  c_now constant timestamptz := clock_timestamp();
-  c_job constant mdm.aa_job := (select j from mdm.aa_job j where j.id = p_job_id);
-  c_due_at constant timestamptz := coalesce(c_job.due_at, c_job.available_at);
-begin
-  if exists (
-    select
-    from mdm._buckets_of_jobs(array[p_job_id]) b
-    where (mdm._rate_of(b.of_limit, b.scope, b.tenant_id)).o_per_second is not null)
-  then
-    if exists (select from mdm._parked_jobs(c_job.job_kind))
-      or exists (select from mdm._unparked_jobs(c_job.job_kind, tstzmultirange(tstzrange('-infinity', c_now))))
-    then
-      return c_due_at;
-    end if;
-  end if;
-  return least(c_now, (
-    select min(greatest(c_due_at, coalesce(j.due_at, j.available_at) - interval '1 microsecond'))
-    from mdm.aa_job j
-    where j.id = any (array(
-      select unnest(mdm._due_jobs_by_time(k.tenant_id, k.lock_key, n.job_kind, k.floors, 1, c_now))
-      from mdm._keys_of_jobs(array[p_job_id]) k
-      cross join mdm.aa_job_kind n))));
-end
-$$;
-
-comment on function mdm._due_time_after_yield(bigint) is
-  'Returns the due time with which a running job returns to the queue when it gives way. Private.';

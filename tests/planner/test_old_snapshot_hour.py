@@ -78,6 +78,7 @@ def runner_calls(ids, lease_nos):
         "expiry": maintenance.expire_jobs(),
         "cleanup": sql("select mdm.cleanup_step()"),
         "due priorities": worker.get_due_priorities(kinds=KINDS, tenant_ids=None),
+        "jobs to yield": worker.find_jobs_to_yield(ids, kinds=KINDS, tenant_ids=None),
         "drain": producer.count_waiting(kinds=KINDS),
     }
 

@@ -22,7 +22,7 @@ ENGINE: Final = {
     ),
     "Write a worker": (
         "claim_job finish_job fail_job heartbeat release_job extend_jobs check_lease lease_state announce_runner "
-        "heartbeat_step yield_job start_cool_down find_cooling_jobs renew_tokens"
+        "heartbeat_step yield_job find_jobs_to_yield start_cool_down find_cooling_jobs renew_tokens"
     ),
     "Report many jobs at once": (
         "finish_jobs finish_jobs_atomically end_job_writes fail_jobs release_jobs release_unstarted_jobs"

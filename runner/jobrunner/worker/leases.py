@@ -44,6 +44,7 @@ class Lease:
     was_called: bool = False  # it has been in a bulk call, although it may be waiting for another
     has_committed_chunk: bool = False
     can_give_way: bool = False  # its handler calls `ctx.give_way`
+    prepared_at: float = 0.0  # when it first called that, or began its first chunk, whichever was later
     should_give_way: bool = False  # other jobs wait for its worker
     on_worker_free: Callable[[], None] | None = None  # called once it has left its worker
     cancelled_at: float = 0.0  # when its handler was told to stop

@@ -14,6 +14,7 @@ from time import monotonic
 from typing import Final
 
 from jobrunner.db.queries.process import RateLimit
+from jobrunner.execution.outcome import GAVE_WAY
 from jobrunner.job import ClaimedRow
 
 HORIZON_SECONDS: Final = 900.0  # a refused job is postponed by at most this
@@ -24,6 +25,11 @@ LATE_SECONDS: Final = 0.25  # a job that was postponed may come so late without 
 SLOW_RPS: Final = 0.05  # at slower rates, polling once a second is enough
 
 Key = tuple[str, str]
+
+
+def needs_token(row: ClaimedRow) -> bool:
+    """A job that resumes after giving way has paid already. If it were postponed, the next could begin before it."""
+    return row.last_error != f"released: {GAVE_WAY}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +129,7 @@ class RateLimits:
         """Split claimed rows into the allowed jobs, and pairs of a throttled job and its delay in seconds."""
         if not self._buckets and not self._caps:
             return rows, []
-        delays = [self.take(row.tenant_id, row.job_kind) for row in rows]
+        delays = [self.take(row.tenant_id, row.job_kind) if needs_token(row) else None for row in rows]
         allowed = [row for row, delay in zip(rows, delays, strict=True) if delay is None]
         return allowed, [(row, delay) for row, delay in zip(rows, delays, strict=True) if delay is not None]
 

@@ -4,7 +4,23 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from factories.jobs import call, claim, claim_one, enqueue, job, make_kind, release, value, violations
+from factories.jobs import (
+    call,
+    claim,
+    claim_one,
+    enqueue,
+    fail,
+    finish,
+    ids,
+    job,
+    make_kind,
+    make_tenant,
+    release,
+    status,
+    value,
+    violations,
+)
+from factories.limits import pass_time, share_limit
 
 
 def give_way(conn, claimed):
@@ -48,9 +64,23 @@ def test_job_stays_ahead_on_its_lock_key(conn, tenant, kind, is_parked):
     assert violations(conn) == {}
 
 
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("rate", ["max_rate", "max_rate_per_tenant"])
+def test_no_more_jobs_begin_than_the_rate_allows(conn, tenant, rate, is_shared):
+    if is_shared:
+        share_limit(conn, "provider", "long", **{rate: "1/h"})
+    else:
+        make_kind(conn, "long", **{rate: "1/h"})
+    enqueue(conn, "long", tenant_id=tenant)
+    claimed = claim_one(conn, "long")
+    enqueue(conn, "long", tenant_id=tenant, priority=1)
+    give_way(conn, claimed)
+    assert claim(conn, "long", limit=5) == []
+
+
 @pytest.mark.parametrize("is_parked", [False, True])
 @pytest.mark.parametrize("rate", ["max_rate", "max_rate_per_tenant"])
-def test_job_resumes_with_its_own_token(conn, tenant, rate, is_parked):
+def test_job_gets_the_next_token_of_a_slow_rate(conn, tenant, rate, is_parked):
     kind = make_kind(conn, "long", **{rate: "1/h"})
     first = enqueue(conn, kind, tenant_id=tenant)
     claimed = claim_one(conn, kind)
@@ -59,5 +89,120 @@ def test_job_resumes_with_its_own_token(conn, tenant, rate, is_parked):
         assert claim(conn, kind) == []
     for _ in range(3):
         give_way(conn, claimed)
+        pass_time(conn, 3601)
         [claimed] = claim(conn, kind, limit=5)
         assert claimed["id"] == first
+
+
+def limit_to_one(conn, tenant, sort):
+    """Put the kind "long" under a limit of one. Returns the kind of the jobs that follow it."""
+    scope, _, setting = sort.partition(" ")
+    settings = {} if setting == "override" else {setting: 1}
+    if scope == "own":
+        name = follower = make_kind(conn, "long", **settings)
+    else:
+        name, follower = "provider", "member"
+        share_limit(conn, name, "long", follower, **settings)
+    if setting == "override":
+        call(conn, "set_tenant_limit", tenant_id=tenant, job_kind=name, settings='{"max_running": 1}')
+    return follower
+
+
+LIMITS_OF_ONE = [
+    f"{scope} {setting}"
+    for scope in ("own", "shared")
+    for setting in ("max_running", "max_running_per_tenant", "override")
+]
+
+
+@pytest.mark.parametrize("is_parked", [False, True])
+@pytest.mark.parametrize("sort", LIMITS_OF_ONE)
+def test_job_stays_ahead_under_a_limit_of_one(conn, tenant, sort, is_parked):
+    kinds = ["long", limit_to_one(conn, tenant, sort), make_kind(conn, "plain")]
+    first = enqueue(conn, "long", tenant_id=tenant)
+    claimed = claim_one(conn, *kinds)
+    plain = enqueue(conn, "plain")
+    enqueue(conn, kinds[1], tenant_id=tenant)
+    if is_parked:
+        assert claim(conn, *kinds[:2]) == []
+    give_way(conn, claimed)
+    assert claim_one(conn, *kinds)["id"] == plain
+    for _ in range(3):
+        [claimed] = claim(conn, *kinds, limit=5)
+        assert claimed["id"] == first
+        give_way(conn, claimed)
+    assert violations(conn) == {}
+
+
+@pytest.mark.parametrize("sort", LIMITS_OF_ONE)
+def test_more_urgent_job_gets_the_only_slot(conn, tenant, sort):
+    kinds = ["long", limit_to_one(conn, tenant, sort)]
+    first = enqueue(conn, "long", tenant_id=tenant)
+    claimed = claim_one(conn, *kinds)
+    urgent = enqueue(conn, kinds[1], tenant_id=tenant, priority=1)
+    enqueue(conn, "long", tenant_id=tenant)
+    assert call(conn, "find_jobs_to_yield", job_ids=[first], kinds=kinds)[0]["find_jobs_to_yield"]["job_ids"] == [first]
+    give_way(conn, claimed)
+    [claimed] = claim(conn, *kinds, limit=5)
+    assert claimed["id"] == urgent
+    finish(conn, claimed)
+    assert ids(claim(conn, *kinds, limit=5)) == [first]
+
+
+def test_next_job_of_the_tenant_waits_while_another_claim_has_locked_the_job(conn, connect, tenant):
+    make_kind(conn, "long", max_running_per_tenant=1)
+    first = enqueue(conn, "long", tenant_id=tenant)
+    claimed = claim_one(conn, "long")
+    enqueue(conn, "long", tenant_id=tenant)
+    give_way(conn, claimed)
+    with (other := connect()).transaction():
+        other.execute("select from mdm.aa_job where id = %s for update", [first])
+        assert claim(conn, "long") == []
+    assert claim_one(conn, "long")["id"] == first
+
+
+def test_other_tenants_go_first_under_a_limit_of_one_for_each(conn, tenant):
+    make_kind(conn, "long", max_running_per_tenant=1)
+    enqueue(conn, "long", tenant_id=tenant)
+    claimed = claim_one(conn, "long")
+    other = enqueue(conn, "long", tenant_id=make_tenant(conn))
+    give_way(conn, claimed)
+    assert claim_one(conn, "long")["id"] == other
+
+
+def request(conn, tenant_id=None):
+    return enqueue(conn, tenant_id=tenant_id, idempotency_key="k", on_conflict="update")
+
+
+@pytest.mark.parametrize("has_tenant", [False, True])
+def test_update_gets_a_new_job_and_only_the_oldest_goes_on_beside_it(conn, tenant, has_tenant):
+    tenant_id = tenant if has_tenant else None
+    first = request(conn, tenant_id)
+    give_way(conn, claim_one(conn))
+    second = request(conn, tenant_id)
+    assert second != first
+    running = claim(conn, limit=5)
+    assert ids(running) == [first, second]
+    third = request(conn, tenant_id)
+    for claimed in running:
+        give_way(conn, claimed)
+    assert sorted(ids(claim(conn, limit=5))) == [first, third]
+    assert job(conn, second)["last_error"] == f"superseded by {third}"
+    assert violations(conn) == {}
+
+
+@pytest.mark.parametrize("end", [release, fail])
+def test_update_is_not_merged_after_a_later_run_has_stopped(conn, end):
+    first = request(conn)
+    give_way(conn, claim_one(conn))
+    end(conn, claim_one(conn))
+    assert request(conn) != first
+
+
+def test_job_that_fails_after_resuming_is_superseded(conn):
+    first = request(conn)
+    give_way(conn, claim_one(conn))
+    claimed = claim_one(conn)
+    request(conn)
+    fail(conn, claimed)
+    assert status(conn, first) == "done"

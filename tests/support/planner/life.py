@@ -409,8 +409,16 @@ def expiring(conn: Connection) -> Iterator[Step]:
     enqueue(conn, kind)
     unstarted = {**leases(claim(conn, kind)), "retry_afters": [timedelta(0)]}
     yield "release_unstarted_jobs", {PKEY}, lambda by: call(by, "release_unstarted_jobs", **unstarted)
-    long = make_job(conn, "running", make_kind(conn, "planned_yield"))
+    yielding = make_kind(conn, "planned_yield")
+    request = {"idempotency_key": "k", "on_conflict": "update"}
+    enqueue(conn, yielding, **request)
+    long = claim_one(conn, yielding)
+    enqueue(conn, yielding, **request)
+    asked = {"job_ids": [long["id"]], "kinds": [yielding]}
+    yield "find_jobs_to_yield", {PKEY, CLAIM}, lambda by: call(by, "find_jobs_to_yield", **asked)
     yield "yield_job", {PKEY}, lambda by: call(by, "yield_job", job_id=long["id"], lease_no=long["lease_no"])
+    yield "claim_job, resumed", {CLAIM, PKEY, KEY}, lambda by: claim(by, yielding, limit=2)
+    conn.execute("update mdm.aa_job set claimed_by = 'earlier' where status = 'running' and job_kind = %s", [yielding])
     suspected = make_kind(conn, "planned_suspects")
     for _ in range(5):
         enqueue(conn, suspected)

@@ -69,6 +69,8 @@ def email_send(job: Job, ctx: Context) -> None:
         answered_before = tally.answered
         try:
             with smtp_session(settings) as session:
+                if not tally.answered:
+                    ctx.give_way()  # the first call only tells the runner that the preparation is over
                 while mails:
                     # After a refusal, the next run would repeat that mail without a delay.
                     if tally.answered and not (tally.again or tally.given_up):

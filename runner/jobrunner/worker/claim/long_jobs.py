@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from math import inf
 from typing import Final
 
-from jobrunner.db.queries.worker import get_due_priorities
+from jobrunner.db.queries.worker import find_jobs_to_yield
 from jobrunner.db.session import Session
 from jobrunner.worker.config import Mode, RunnerConfig
+from jobrunner.worker.leases import Lease
 from jobrunner.worker.run.workers import Workers
 
 TURN_SECONDS: Final = 1.0  # a job keeps its worker for at least this long, so that resuming it costs little
+PREPARATIONS_PER_TURN: Final = 5  # and this many times as long as it prepared, because every run repeats that
 CHECK_SECONDS: Final = 0.25
+
+
+def has_had_turn(lease: Lease, now: float) -> bool:
+    """Return whether a job has run for long enough to give way."""
+    return now - lease.started_at >= max(TURN_SECONDS, PREPARATIONS_PER_TURN * (lease.prepared_at - lease.started_at))
 
 
 class LongJobs:
@@ -24,6 +31,7 @@ class LongJobs:
         self._workers = workers
         self._check_at = inf if config.mode is Mode.ONCE else 0.0
         self._has_any = False
+        self._asked: list[Lease] = []
 
     @property
     def due_at(self) -> float:
@@ -33,25 +41,27 @@ class LongJobs:
     def check(self, now: float, *, without: Collection[str], is_clearing: bool) -> None:
         """Decide which of the running jobs are to give way. The runner cannot start the kinds in `without` now.
 
-        `is_clearing` says that a suspect waits to have the process to itself.
+        `is_clearing` says that a suspect waits to have the process to itself. Otherwise one worker is enough until the
+        next check. Several jobs are asked, because nobody knows whose chunk ends first.
         """
+        if not is_clearing and any(lease.ending for lease in self._asked):
+            self._ask([])
         if now < self._check_at:
             return
         self._check_at = now + CHECK_SECONDS
         willing = [lease for lease in self._workers.busy.values() if lease.can_give_way]
         self._has_any = bool(willing)
-        overdue = [lease for lease in willing if now - lease.started_at >= TURN_SECONDS]
-        priority = self._waiting_priority(without) if overdue else inf
-        for lease in overdue:
-            lease.should_give_way = is_clearing or priority <= lease.row.priority
+        overdue = [lease for lease in willing if has_had_turn(lease, now)]
+        if not overdue or (self._workers.free > 0 and not is_clearing):
+            self._ask([])
+            return
+        kinds = None if is_clearing else [kind for kind in self._config.kinds if kind not in without]
+        job_ids = [lease.row.id for lease in overdue]
+        chosen = self._session.run(find_jobs_to_yield(job_ids, kinds=kinds, tenant_ids=self._config.tenant_ids))
+        self._ask([lease for lease in overdue if lease.row.id in chosen])
 
-    def _waiting_priority(self, without: Collection[str]) -> float:
-        """Return the lowest priority number of the jobs that wait for a worker.
-
-        A limit may hold such a job back anyway. The next claim then returns the job that has given way.
-        """
-        kinds = [kind for kind in self._config.kinds if kind not in without]
-        if self._workers.free > 0 or not kinds:
-            return inf
-        due = self._session.run(get_due_priorities(kinds=kinds, tenant_ids=self._config.tenant_ids))
-        return min(due.values(), default=inf)
+    def _ask(self, leases: Sequence[Lease]) -> None:
+        """Ask these jobs to give way, and no others."""
+        for lease in {*self._asked, *leases}:
+            lease.should_give_way = lease in leases
+        self._asked = list(leases)

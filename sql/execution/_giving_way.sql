@@ -1,0 +1,155 @@
+-- The rules for a long job that gives way: whether its limits allow that (_may_give_way), and where it returns to the
+-- queue (_due_time_after_yield). These functions only read.
+--
+-- A job that has given way is an ordinary pending job. It holds no slot, and takes a token when it resumes. Only its
+-- due time keeps it ahead of others, so it does not give way where that would not be enough.
+--
+-- Rejected: refunding its token, which another job can take, so that more jobs begin than the rate allows.
+
+create or replace function mdm._rates_of_job(p_job_id bigint)
+returns table (job_kinds text[], scope text, per_second double precision)
+language sql
+stable
+parallel safe
+as $$
+  select (b.of_limit).job_kinds, b.scope, r.o_per_second
+  from mdm._buckets_of_jobs(array[p_job_id]) b
+  cross join lateral mdm._rate_of(b.of_limit, b.scope, b.tenant_id) r
+  where r.o_per_second is not null;
+$$;
+
+comment on function mdm._rates_of_job(bigint) is 'The rates from which a claim takes a token for this job. Private.';
+
+create or replace function mdm._has_slow_rate(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_slowest_per_second constant float8 := 0.1;
+begin
+  return exists (select from mdm._rates_of_job(p_job_id) r where r.per_second < c_slowest_per_second);
+end
+$$;
+
+comment on function mdm._has_slow_rate(bigint) is
+  'Whether any rate of a job is too slow to resume it soon after it has given way. Private.';
+
+-- Inlined.
+create or replace function mdm._limits_of_one(p_job mdm.aa_job)
+returns table (job_kinds text[], scope text)
+language sql
+stable
+parallel safe
+as $$
+  select l.job_kinds, s.scope
+  from mdm._limits_of_kinds(array[p_job.job_kind]) l
+  cross join lateral (values ('kind', l.max_running), ('tenant', mdm._max_running_of_tenant(l, p_job.tenant_id)))
+    s (scope, max_running)
+  where s.max_running = 1;
+$$;
+
+comment on function mdm._limits_of_one(mdm.aa_job) is
+  'The limits that have only one slot for this job, as a whole (scope kind) or for its tenant. Private.';
+
+create or replace function mdm._first_follower_at(p_job mdm.aa_job, p_job_kind text, p_scope text)
+returns timestamptz
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_most_waiting constant int := 1000;
+begin
+  return least(
+    (select min(j.available_at)
+    from mdm._pending_lanes(p_job_kind) l
+    cross join lateral (
+      select a.available_at
+      from mdm._jobs_of_lane(p_job_kind, case when p_scope = 'tenant' then p_job.tenant_id end, p_job.priority,
+        l.times * mdm._times_until(clock_timestamp())) a
+      limit 1) j
+    where l.priority = p_job.priority
+      or (l.is_rest and l.priority < p_job.priority)),
+    (select j.due_at
+    from mdm._parked_jobs(p_job_kind) j
+    where p_scope = 'kind'
+      and j.priority = p_job.priority
+    limit 1),
+    (select w.due_at
+    from mdm._waiting_jobs(mdm._tenant_limit(p_job.tenant_id, p_job_kind), c_most_waiting) w
+    where p_scope = 'tenant'
+      and w.priority = p_job.priority
+    limit 1));
+end
+$$;
+
+comment on function mdm._first_follower_at(mdm.aa_job, text, text) is
+  'The earliest due time among the due and parked jobs of a kind that have the priority of p_job, and in the scope '
+  'tenant also its tenant; NULL = there is none. Private.';
+
+-- Under a limit of one, the next job must not begin while this one is half done. A due time cannot ensure that if the
+-- slot goes by turns, or to whoever can take it first.
+create or replace function mdm._may_give_way(p_job mdm.aa_job)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return not mdm._has_slow_rate(p_job.id) and not exists (
+    select
+    from mdm._limits_of_one(p_job) l
+    where case l.scope
+      -- The members of a shared limit draw for their tenant's slot.
+      when 'tenant' then exists (
+        select
+        from unnest(array_remove(l.job_kinds, p_job.job_kind)) m (job_kind)
+        where mdm._first_follower_at(p_job, m.job_kind, l.scope) is not null)
+      -- Tenants take turns, the job may lack a token that others do not need, or a runner would take only the others.
+      else exists (select from mdm.aa_job_kind k where k.job_kind = any (l.job_kinds) and mdm._is_fair(k))
+        or exists (select from mdm._rates_of_job(p_job.id) r where r.scope <> 'kind' or not l.job_kinds <@ r.job_kinds)
+        or exists (
+          select
+          from mdm._live_runners() r
+          where r.kinds && l.job_kinds
+            and (p_job.job_kind = any (r.kinds) and (r.tenant_ids is null or p_job.tenant_id = any (r.tenant_ids)))
+              is not true)
+    end);
+end
+$$;
+
+comment on function mdm._may_give_way(mdm.aa_job) is
+  'Whether a running job could resume soon under its rates, and keep its position under a limit of one. Private.';
+
+-- A job that gives way becomes due now, so that long jobs take turns and its run does not count as a long wait. But it
+-- stays ahead of the jobs that would take its lock key or its only slot. A worker that does not ask _may_give_way can
+-- also get here under a slow rate. Its job then keeps its position, so that it gets the next token.
+create or replace function mdm._due_time_after_yield(p_job_id bigint)
+returns timestamptz
+language plpgsql
+as $$
+declare
+  c_now constant timestamptz := clock_timestamp();
+  c_tick constant interval := interval '1 microsecond';
+  c_job constant mdm.aa_job := (select j from mdm.aa_job j where j.id = p_job_id);
+  c_due_at constant timestamptz := coalesce(c_job.due_at, c_job.available_at);
+begin
+  return least(
+    c_now,
+    case when mdm._has_slow_rate(p_job_id) then c_due_at end,
+    (select min(mdm._first_follower_at(c_job, m.job_kind, l.scope)) - c_tick
+    from mdm._limits_of_one(c_job) l
+    cross join lateral unnest(l.job_kinds) m (job_kind)),
+    (select min(greatest(c_due_at, coalesce(j.due_at, j.available_at) - c_tick))
+    from mdm.aa_job j
+    where j.id = any (array(
+      select unnest(mdm._due_jobs_by_time(k.tenant_id, k.lock_key, n.job_kind, k.floors, 1, c_now))
+      from mdm._keys_of_jobs(array[p_job_id]) k
+      cross join mdm.aa_job_kind n))));
+end
+$$;
+
+comment on function mdm._due_time_after_yield(bigint) is
+  'Returns the due time with which a running job returns to the queue when it gives way. Private.';

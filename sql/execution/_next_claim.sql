@@ -1,0 +1,139 @@
+-- Predicts, for find_jobs_to_yield, whether a busy worker's next claim would start another job in place of a long one.
+-- These functions only read and take no locks, so another worker's claim can still be faster.
+
+-- A job that has to wait for its lock key or tenant stays due until a claim parks it, and a busy worker makes no claim.
+create or replace function mdm._jobs_to_be_parked(p_ids bigint[], p_kinds text[])
+returns bigint[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return array(
+    select unnest(q.ids) from mdm._free_slots_of_queues(p_ids) q where q.free = 0
+    union
+    select unnest(mdm._array_except(k.ids, (mdm._next_jobs_of_key(
+      k.tenant_id, k.lock_key, p_kinds, (select mdm._current_key_rules()), k.floors)).o_starting_ids))
+    from mdm._keys_of_jobs(p_ids) k);
+end
+$$;
+
+comment on function mdm._jobs_to_be_parked(bigint[], text[]) is
+  'Those of the due jobs that a claim for these kinds would park for their lock key or tenant. Private.';
+
+-- Reads the front of each lane, and moves on to a kind's next priority while all those jobs are blocked. The last job
+-- of a full sample never counts as blocked. It stands for the jobs behind it, so the worker makes a claim, which parks
+-- the blocked ones. In a fair lane, one tenant's backlog must not hide the others, so their first jobs are added.
+create or replace function mdm._sample_due_jobs(
+  p_kinds text[],
+  p_tenant_ids uuid[],
+  p_last_priority int,
+  out o_ids bigint[],
+  out o_blocked_ids bigint[])
+returns record
+language plpgsql
+as $$
+declare
+  c_sample constant int := 50;
+  c_now constant timestamptz := clock_timestamp();
+  v_lanes mdm._claim_lane[] := mdm._due_lanes(p_kinds, p_tenant_ids, c_now);
+  v_lane mdm._claim_lane;
+  v_ids bigint[];
+  v_blocked_ids bigint[];
+begin
+  o_ids := array[]::bigint[];
+  o_blocked_ids := array[]::bigint[];
+  while cardinality(v_lanes) > 0 loop
+    v_lane := v_lanes[1];
+    v_lanes := v_lanes[2:];
+    continue when v_lane.priority > p_last_priority;
+    v_ids := array(
+      select j.id
+      from mdm._jobs_of_lane(v_lane.job_kind, v_lane.tenant_id, v_lane.priority, v_lane.times) j
+      limit c_sample);
+    if cardinality(v_ids) = c_sample and v_lane.is_fair and v_lane.tenant_id is null then
+      v_ids := v_ids || array(
+        select j.id
+        from mdm._next_turns(v_lane, mdm._first_turn(), c_sample, p_has_early_jobs => false) n
+        cross join lateral unnest(n.o_turns, n.o_sinces) t (turn, since)
+        cross join lateral (
+          select a.id
+          from mdm._jobs_of_lane(v_lane.job_kind, t.turn, v_lane.priority, v_lane.times * mdm._times_since(t.since)) a
+          limit 1) j
+        where j.id <> all (v_ids));
+    end if;
+    v_blocked_ids := array_remove(mdm._jobs_to_be_parked(v_ids, p_kinds), v_ids[c_sample]);
+    o_ids := o_ids || v_ids;
+    o_blocked_ids := o_blocked_ids || v_blocked_ids;
+    if v_ids <@ v_blocked_ids and not v_lane.is_floored then
+      v_lane.priority := v_lane.priority + 1;
+      v_lanes := v_lanes || mdm._first_due_lane(v_lane, c_now);
+    end if;
+  end loop;
+end
+$$;
+
+comment on function mdm._sample_due_jobs(text[], uuid[], int) is
+  'The first due jobs of these kinds and tenants (NULL = all) up to a priority, and those of them that a claim would '
+  'park. Private.';
+
+create or replace function mdm._kinds_without_room(p_kinds text[], p_leaving_kind text)
+returns text[]
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_limit mdm._limit;
+  v_kinds text[] := array[]::text[];
+begin
+  for v_limit in select l.* from mdm._limits_of_kinds(p_kinds) l loop
+    if p_leaving_kind = any (v_limit.job_kinds) and v_limit.max_running < mdm._unlimited() then
+      v_limit.max_running := v_limit.max_running + 1;
+    end if;
+    if mdm._free_kind_slots(v_limit) <= 0 then
+      v_kinds := v_kinds || v_limit.job_kinds;
+    end if;
+  end loop;
+  return v_kinds;
+end
+$$;
+
+comment on function mdm._kinds_without_room(text[], text) is
+  'The kinds that have no token, or no slot even after a job of p_leaving_kind has left its own. Private.';
+
+-- A blocked job counts only if it is more urgent, and may be waiting for this very job's lock key or slot. At the same
+-- priority, a job goes first if it is due earlier, or if it is in another fair kind or tenant, whose turn will come.
+create or replace function mdm._would_lose_worker(p_job mdm.aa_job, p_due_ids bigint[], p_blocked_ids bigint[])
+returns boolean
+language plpgsql
+as $$
+declare
+  c_kind constant mdm.aa_job_kind := (select k from mdm.aa_job_kind k where k.job_kind = p_job.job_kind);
+  c_due_at constant timestamptz := mdm._due_time_after_yield(p_job.id);
+  v_kinds text[];
+begin
+  with due as materialized (
+    select j.id, j.job_kind, j.tenant_id, j.lock_key, j.priority, j.available_at
+    from mdm.aa_job j
+    where j.id = any (p_due_ids))
+  select array_agg(distinct d.job_kind)
+  into v_kinds
+  from due d
+  join mdm.aa_job_kind k on k.job_kind = d.job_kind
+  where case
+    when d.id = any (p_blocked_ids) then d.priority < p_job.priority
+      and d.tenant_id is not distinct from p_job.tenant_id
+      and (d.lock_key = p_job.lock_key
+        or (mdm._lock_name(k) = mdm._lock_name(c_kind) and p_job.limited_by is not null))
+    when d.priority <> p_job.priority then d.priority < p_job.priority
+    else d.available_at < c_due_at
+      or (mdm._is_fair(k) and mdm._is_fair(c_kind)
+        and (d.job_kind, d.tenant_id) is distinct from (p_job.job_kind, p_job.tenant_id))
+  end;
+  return v_kinds is not null and not v_kinds <@ mdm._kinds_without_room(v_kinds, p_job.job_kind);
+end
+$$;
+
+comment on function mdm._would_lose_worker(mdm.aa_job, bigint[], bigint[]) is
+  'Whether one of the due jobs could start ahead of this running job, if that gave way. Private.';

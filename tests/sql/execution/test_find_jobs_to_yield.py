@@ -1,0 +1,138 @@
+"""find_jobs_to_yield names a long job only if another job would get its worker, and its limits let it resume."""
+
+import pytest
+
+from factories.jobs import call, claim, claim_one, enqueue, finish, make_kind, make_tenant
+from factories.limits import pass_time, share_limit
+
+KINDS = ["long", "other"]
+
+
+@pytest.fixture(autouse=True)
+def kinds(conn):
+    for kind in KINDS:
+        make_kind(conn, kind)
+
+
+def start(conn, kind="long", **options):
+    enqueue(conn, kind, **options)
+    return claim_one(conn, kind)["id"]
+
+
+def found(conn, *job_ids, kinds=KINDS, **parameters):
+    [row] = call(conn, "find_jobs_to_yield", job_ids=list(job_ids), kinds=kinds, **parameters)
+    return row["find_jobs_to_yield"]["job_ids"]
+
+
+def test_jobs_yield_to_their_own_priority_or_a_higher_one(conn):
+    jobs = [start(conn, priority=priority) for priority in (1, 2, 3)]
+    assert found(conn, *jobs) == []
+    assert found(conn, *jobs, kinds=None) == jobs[::-1]
+    waiting = enqueue(conn, "other", priority=2)
+    assert found(conn, *jobs, waiting) == [jobs[2], jobs[1]]
+    assert found(conn, *jobs, kinds=["long"]) == []
+    assert found(conn, *jobs, tenant_ids=[make_tenant(conn)]) == []
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("limit", ["max_rate", "max_rate_per_tenant", "max_running", "max_running_per_tenant"])
+def test_job_does_not_yield_to_one_that_its_limit_holds_back(conn, tenant, limit, is_shared):
+    settings = {limit: "1/h" if "rate" in limit else 1}
+    if is_shared:
+        share_limit(conn, "provider", "other", **settings)
+    else:
+        make_kind(conn, "other", **settings)
+    long = start(conn, tenant_id=tenant)
+    enqueue(conn, "other", tenant_id=tenant)
+    holder = claim_one(conn, "other")
+    enqueue(conn, "other", tenant_id=tenant, priority=1)
+    assert found(conn, long) == []
+    finish(conn, holder)
+    pass_time(conn, 3601)
+    assert found(conn, long) == [long]
+
+
+def test_jobs_that_wait_for_a_lock_key_neither_count_nor_hide_others(conn):
+    long = start(conn)
+    start(conn, "other", lock_key="a")
+    enqueue(conn, "other", lock_key="a", priority=1)
+    assert found(conn, long) == []
+    enqueue(conn, "other", priority=2)
+    assert found(conn, long) == [long]
+
+
+def test_job_yields_once_so_that_a_blocked_backlog_is_parked(conn):
+    long = start(conn)
+    start(conn, "other", lock_key="a")
+    for _ in range(60):
+        enqueue(conn, "other", lock_key="a")
+    assert found(conn, long) == [long]
+    assert claim(conn, *KINDS) == []
+    assert found(conn, long) == []
+
+
+def test_job_does_not_yield_to_one_that_it_would_stay_ahead_of(conn):
+    long = start(conn, lock_key="a")
+    for _ in range(60):
+        enqueue(conn, "long", lock_key="a")
+    enqueue(conn, "other")
+    assert found(conn, long) == []
+    enqueue(conn, "other", lock_key="a", priority=1)
+    assert found(conn, long) == [long]
+
+
+def test_own_backlog_in_a_fair_kind_hides_no_other_tenant(conn, tenant):
+    make_kind(conn, "long", fair=True, max_running_per_tenant=1)
+    long = start(conn, tenant_id=tenant)
+    for _ in range(60):
+        enqueue(conn, "long", tenant_id=tenant)
+    assert found(conn, long) == []
+    enqueue(conn, "long", tenant_id=make_tenant(conn))
+    assert found(conn, long) == [long]
+
+
+@pytest.mark.parametrize(("per_time", "yields"), [("10/s", True), ("6/m", True), ("5/m", False)])
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("rate", ["max_rate", "max_rate_per_tenant"])
+def test_job_does_not_yield_under_a_slow_rate(conn, tenant, rate, is_shared, per_time, yields):
+    if is_shared:
+        share_limit(conn, "provider", "long", **{rate: per_time})
+    else:
+        make_kind(conn, "long", **{rate: per_time})
+    long = start(conn, tenant_id=tenant)
+    enqueue(conn, "other")
+    assert found(conn, long) == found(conn, long, kinds=None) == [long] * yields
+
+
+def test_own_rate_of_a_tenant_decides(conn):
+    make_kind(conn, "long", max_rate_per_tenant="10/s")
+    slow = start(conn, tenant_id=make_tenant(conn, metadata={"rate_limit": {"long": {"rps": 0.01, "burst": 1}}}))
+    fast = start(conn, tenant_id=make_tenant(conn))
+    assert found(conn, slow, fast, kinds=None) == [fast]
+
+
+@pytest.mark.parametrize("cause", ["fair", "own rate", "runner of another member", "runner of another tenant"])
+def test_job_keeps_the_only_slot_if_it_could_be_overtaken(conn, tenant, cause):
+    share_limit(conn, "provider", *KINDS, max_running=1, max_rate="10/s")
+    long = start(conn, tenant_id=tenant)
+    call(conn, "announce_runner", runner_id="all", kinds=KINDS)
+    assert found(conn, long, kinds=None) == [long]
+    if cause == "fair":
+        make_kind(conn, "other", fair=True)
+    elif cause == "own rate":
+        make_kind(conn, "long", max_rate="10/s")
+    elif cause == "runner of another member":
+        call(conn, "announce_runner", runner_id="some", kinds=["other"])
+    else:
+        call(conn, "announce_runner", runner_id="some", kinds=KINDS, tenant_ids=[make_tenant(conn)])
+    assert found(conn, long, kinds=None) == []
+
+
+def test_job_keeps_the_only_slot_of_its_tenant_while_another_member_waits_for_it(conn, tenant):
+    share_limit(conn, "provider", *KINDS, max_running_per_tenant=1)
+    long = start(conn, tenant_id=tenant)
+    enqueue(conn, "long", tenant_id=tenant)
+    enqueue(conn, "other", tenant_id=make_tenant(conn))
+    assert found(conn, long, kinds=None) == [long]
+    enqueue(conn, "other", tenant_id=tenant)
+    assert found(conn, long, kinds=None) == []
