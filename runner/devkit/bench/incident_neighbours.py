@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from itertools import pairwise
 from time import sleep, time
 from typing import Final
@@ -30,6 +31,23 @@ UPLOAD: Final = """
       returning id)
     insert into mdm.aa_import_row (import_id, row_no, entity_key, attributes)
     select id, n, n::text, '{}' from upload, generate_series(1, 10000) n
+"""
+STALE_ENTITIES: Final = """
+    with entity_type as (insert into mdm.ddm_entity_type (type_key) values ('thing') returning id)
+    insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes)
+    select t, id, n::text, '{}' from entity_type, unnest(%s) t, generate_series(1, %s) n
+"""
+# A reindex writes only the rows whose search vector is stale.
+SLOW_REINDEX: Final = """
+    update mdm.ddm_entity set search_vector = 'stale';
+    create function slow_down() returns trigger language plpgsql as 'begin perform pg_sleep(0.005); return new; end';
+    create trigger slow_down before update on mdm.ddm_entity for each row execute function slow_down()
+"""
+# The runner enforces the rates of onboarding, and the database those of the kinds.
+RATES: Final = """
+    select mdm.set_default_rate_limits(id) from mdm.aa_tenant;
+    select mdm.set_job_kind('bulk_import', '{"max_rate_per_tenant": "1/s"}');
+    select mdm.set_job_kind('reindex', '{"max_rate": "1/s"}')
 """
 SET_DAILY: Final = """
     select count(mdm.set_schedule('digest-' || n, '0 9 * * *', 'digest', p_tenant_id => %s, p_missed => 'skip'))
@@ -62,11 +80,23 @@ def _imports(site: Site) -> Figures:
     return _wait_for_mail(site)
 
 
+def _reindexes(site: Site) -> Figures:
+    site.conn.execute(STALE_ENTITIES, (TENANTS[:6], 1000 if site.bench.quick else 6000))
+    site.conn.execute(SLOW_REINDEX)
+    site.conn.execute("select mdm.request_reindex(t) from unnest(%s) t", (TENANTS[:6],))
+    return _wait_for_mail(site)
+
+
+def _with_rates(case: Callable[[Site], Figures], site: Site) -> Figures:
+    site.conn.execute(RATES)
+    return case(site)
+
+
 def _wait_for_mail(site: Site) -> Figures:
     box, port = site.stack.enter_context(postbox())
     box.on_data = lambda address: sleep(0.02)
     site.start_runner(
-        "email_send,bulk_import",
+        "email_send,bulk_import,reindex",
         JOBRUNNER_SMTP_HOST="127.0.0.1",
         JOBRUNNER_SMTP_PORT=str(port),
         JOBRUNNER_SMTP_TLS="none",
@@ -126,6 +156,10 @@ def _refused(site: Site) -> Figures:
 NEIGHBOURS: Final[Mapping[str, Callable[[Site], Figures]]] = {
     "newsletter": _newsletter,
     "imports": _imports,
+    "reindexes": _reindexes,
+    "newsletter-rates": partial(_with_rates, _newsletter),
+    "imports-rates": partial(_with_rates, _imports),
+    "reindexes-rates": partial(_with_rates, _reindexes),
     "big-workflow": _fan_out,
     "schedules": _schedules,
     "refused": _refused,
