@@ -100,8 +100,8 @@ $$;
 comment on function mdm._isolated_beside_another(bigint[]) is
   'Returns the isolated ones of these running jobs whose worker has another isolated job; NULL = none. Private.';
 
--- A worker that is running one isolated job returns a second unstarted. That one is postponed until some worker has no
--- suspect, or the same worker would claim it again at once.
+-- A worker that is running one isolated job may return a second unstarted. That one is postponed until some worker has
+-- no suspect, or the same worker would claim it again at once.
 create or replace function mdm._release_leased_many(
   p_job_ids bigint[],
   p_lease_nos bigint[],
