@@ -33,6 +33,9 @@ comment on function mdm._longest_report_gap() is
 --   enough that the silent one could have reconnected.
 -- - Runners may return from an outage far apart. So if any has had to reconnect during the silence, the witness must
 --   have been connected throughout. Otherwise it may be newer, like the replacement of the only runner.
+--
+-- A runner that was stopping when the server restarted is gone once its grace period is over. It needs no witness,
+-- because it will not reconnect.
 create or replace function mdm._gone_runners()
 returns table (runner_id text, has_stopped boolean)
 language plpgsql
@@ -68,7 +71,13 @@ begin
       and exists (
         select
         from fleet f
-        where f.witnessed_since < case when f.reconnected_at > d.seen_at then d.seen_at else c_now end);
+        where f.witnessed_since < case when f.reconnected_at > d.seen_at then d.seen_at else c_now end)
+    union all
+    select k.runner_id, true
+    from mdm.aa_job_known_runner k
+    where k.server_started_at <> pg_postmaster_start_time()
+      and k.backend_pids is not null
+      and k.grace_ends_at < c_now - c_time_to_exit;
 exception
   when insufficient_privilege then
     return;  -- a host that hides the sessions must not stop the recovery after stale_ttl
@@ -81,6 +90,9 @@ comment on function mdm._gone_runners() is
 
 -- A runner that is only cut off looks the same as a dead one, and its handlers go on. So a job that must not overlap or
 -- repeat waits for its stale_ttl, unless the runner has stopped either way.
+--
+-- A runner that freezes while it stops outlives its grace period, and only its open sessions show that. After a restart
+-- of the server nothing does, so a job that must not overlap waits then too.
 create or replace function mdm._may_recover_early(p_job mdm.aa_job, p_kind mdm.aa_job_kind, p_has_stopped boolean)
 returns boolean
 language plpgsql
@@ -93,11 +105,15 @@ begin
   if p_kind.stale_ttl > c_default_ttl then
     return false;
   end if;
-  return p_has_stopped or not (
-    p_job.lock_key is not null
-    or p_job.attempts >= p_job.max_attempts
-    or mdm._is_celery_task(p_kind.redact, p_job.payload) is true
-    or exists (select from mdm._limits_of(p_job) l where l.max_running <= 1));
+  if p_job.lock_key is not null or exists (select from mdm._limits_of(p_job) l where l.max_running <= 1) then
+    return p_has_stopped and exists (
+      select
+      from mdm.aa_job_known_runner k
+      where k.runner_id = p_job.claimed_by
+        and k.server_started_at = pg_postmaster_start_time());
+  end if;
+  return p_has_stopped
+    or not (p_job.attempts >= p_job.max_attempts or mdm._is_celery_task(p_kind.redact, p_job.payload) is true);
 end
 $$;
 

@@ -105,6 +105,47 @@ def test_all_jobs_of_a_stopping_runner_are_released_after_its_grace(conn, runner
     assert violations(conn) == {}
 
 
+@pytest.mark.parametrize("grace_seconds", [120, 86400])
+def test_stop_costs_no_attempt_however_long_the_grace(conn, runner, grace_seconds):
+    plain = running(conn)
+    sensitive = sensitive_jobs(conn)
+    report(runner, "victim", grace_seconds=grace_seconds)
+    disconnect(conn, runner)
+    assert recover_after(conn, 61) == {plain: "pending"}
+    assert recover_after(conn, 840) == dict.fromkeys(sensitive, "pending")
+    assert {(job(conn, each)["attempts"], job(conn, each)["recoveries"]) for each in [plain, *sensitive]} == {(0, 0)}
+
+
+def test_stop_costs_no_attempt_if_the_stale_ttl_comes_first(conn, runner):
+    job_id = running(conn, make_kind(conn, "hasty", stale_ttl="30 seconds"), max_attempts=1)
+    report(runner, "victim", grace_seconds=120)
+    disconnect(conn, runner)
+    assert recover_after(conn, 31) == {job_id: "pending"}
+
+
+def restart_server(conn):
+    conn.execute("update mdm.aa_job_known_runner set server_started_at = server_started_at - interval '1 day'")
+
+
+def test_after_a_restart_and_the_grace_only_jobs_that_must_not_overlap_wait(conn, runner):
+    jobs = [running(conn), *sensitive_jobs(conn)]
+    plain, last_attempt, task = (jobs[each] for each in (0, 3, -1))
+    report(runner, "victim", grace_seconds=120)
+    restart_server(conn)
+    assert recover_after(conn, 121) == {}
+    assert recover_after(conn, 15) == dict.fromkeys([plain, last_attempt, task], "pending")
+    assert len(recover_after(conn, 765)) == len(jobs) - 3
+    assert {(job(conn, each)["attempts"], job(conn, each)["recoveries"]) for each in jobs} == {(0, 0)}
+
+
+def test_stopping_runner_that_is_back_after_a_restart_keeps_its_jobs(conn, runner):
+    running(conn)
+    report(runner, "victim", grace_seconds=0)
+    restart_server(conn)
+    report(runner, "victim", grace_seconds=0)
+    assert recover_after(conn, 800) == {}
+
+
 def test_one_recovery_releases_after_a_stop_and_charges_after_a_crash(conn, runner):
     stopped = running(conn, max_attempts=1)
     crashed = enqueue(conn, KIND, max_attempts=1)
