@@ -12,6 +12,7 @@ from time import monotonic
 from typing import Final
 
 import psycopg
+from psycopg.pq import TransactionStatus
 
 from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.queries.process import Kinds, job_kind_settings, rate_limits, sign_off
@@ -53,6 +54,7 @@ class Heartbeat(Service):
     ) -> None:
         super().__init__("heartbeat", config, outages, lock_seconds=LOCK_SECONDS)
         self.hears_cancellations = False  # set by the fetcher, which receives the notifications
+        self.is_cut_off = False  # it has lost its connection, and not checked the leases since
         self._polled_at = monotonic()
         self._config = config
         self._kinds = kinds
@@ -94,14 +96,23 @@ class Heartbeat(Service):
         self.wake()
 
     def turn(self) -> None:
-        """Keep the leases alive, then do what is less urgent."""
         if woken := self._now.wait(TICK_SECONDS):
             self._now.clear()
+        try:
+            self._beat(woken=woken)
+        except psycopg.Error:
+            if self.session.status is TransactionStatus.UNKNOWN:
+                self.is_cut_off = True
+            raise
+
+    def _beat(self, *, woken: bool) -> None:
+        """Keep the leases alive, then do what is less urgent."""
         self.session.connection()  # a new session is reported before the runner is announced on it
         try:
             self._extend(every=woken or self._poll_for_cancellations())
         finally:  # a runner that has reconnected must not look gone because the jobs are locked
             self.presence.report()
+        self.is_cut_off = False  # the turn after an error is woken, so it has checked every lease
         self.announcer.announce(self.session, force=woken)
         if monotonic() - self._refreshed_at >= REFRESH_SECONDS or self._outdated_at >= self._refreshed_at:
             self.refresh(self.session)
