@@ -264,6 +264,25 @@ def upkeep(session: Session) -> Iterator[Finding]:
             yield Finding("jobs", WARN, f"{subject}: {item} {value}", warning)
 
 
+def early_recovery(session: Session) -> Iterator[Finding]:
+    """Report whether recovery can tell that a runner with this connection is gone. It is no fault if it cannot."""
+    [(backend_pid, idle_timeout, may_list_sessions)] = session.run(inspect.session_tracking())
+    if session.is_pooled:
+        obstacle = "a pooler hides the runner's sessions"
+    elif backend_pid != session.backend_pid:
+        obstacle = "a proxy, such as Neon's, replaces the process IDs of sessions"
+    elif idle_timeout != "0":
+        obstacle = f"idle_session_timeout is {idle_timeout}"
+    elif may_list_sessions is False:
+        obstacle = "the queue's owner may not call pg_stat_get_activity"
+    else:
+        yield Finding("early recovery", OK, "possible for runners that connect this way")
+        return
+    found = f"the jobs of a killed runner cannot return early, and wait for their stale_ttl: {obstacle}"
+    remedy = "give your kinds a shorter stale_ttl than the default of 15 minutes, such as two minutes"
+    yield Finding("early recovery", OK, found, remedy)
+
+
 def cron(session: Session) -> Iterator[Finding]:
     """Report the entries of pg_cron; without them the runners do the maintenance."""
     try:
@@ -340,6 +359,7 @@ CHECKS: Final[dict[str, Callable[[Session], Iterator[Finding]]]] = {
     "grants": grants,
     "isolation": isolation,
     "upkeep": upkeep,
+    "early recovery": early_recovery,
     "pg_cron": cron,
     "autovacuum": vacuum,
     "retention": retention,

@@ -35,6 +35,18 @@ def login() -> Call[Login]:
     )
 
 
+def session_tracking() -> Call[Rows]:
+    """Return what recovery relies on: this session's process ID and idle timeout, and whether it may list sessions."""
+    return Call(
+        """select pg_backend_pid(), current_setting('idle_session_timeout'),
+             (select pg_catalog.has_function_privilege(p.proowner, 'pg_catalog.pg_stat_get_activity(int)', 'execute')
+              from pg_catalog.pg_proc p
+              where p.pronamespace = to_regnamespace('mdm') and p.proname = 'recover_stale_jobs'
+              limit 1)""",
+        list,
+    )
+
+
 def roles() -> Call[Rows]:
     """Return the roles of the package: the name, whether the server has it, and whether the login has its rights."""
     return Call(
