@@ -1,8 +1,13 @@
 """Which real runners count as gone. Their silence is backdated, but their sessions and servers are real."""
 
+import os
+import signal
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager
+from multiprocessing import get_context
 from pathlib import Path
 
+import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
@@ -11,10 +16,12 @@ from devkit import devserver
 from factories.jobs import enqueue, job, make_kind, recover, status, value
 from factories.runners import let_time_pass, register
 from handlers.held import Held
+from jobrunner.db import session
 from jobrunner.worker.background import announcer, maintenance, presence
-from runnerkit import KILL, TERM, eventually, jobrunner, serving
+from runnerkit import KILL, TERM, eventually, hurried, jobrunner, said, serving
 from servers.cluster import OPTIONS, crash, end_sessions, missing
 from servers.pgbouncer import pgbouncer, through
+from watched import sessions
 
 pytestmark = pytest.mark.new_sessions
 
@@ -32,11 +39,10 @@ def start(tmp_path):
     """Start a runner process. Returns it and its job, once the handler runs."""
     with ExitStack() as stack:
 
-        def start_one(conn, dsn, *arguments, holds_gil=False, **parameters):
+        def start_one(conn, dsn, *arguments, holds_gil=False, pool_pid=None, **parameters):
             started = tmp_path / "started"
-            job_id = enqueue(
-                conn, make_kind(conn, KIND), {"started": str(started), "holds_gil": holds_gil}, **parameters
-            )
+            payload = {"started": str(started), "holds_gil": holds_gil, "pool_pid": pool_pid}
+            job_id = enqueue(conn, make_kind(conn, KIND), payload, **parameters)
             command = stack.enter_context(jobrunner(dsn, "--kinds", KIND, "--handlers", "handlers.endless", *arguments))
             eventually(started.exists)
             return command, job_id
@@ -136,6 +142,28 @@ def test_frozen_runner_keeps_its_job_through_a_restart(migrated_server, connect,
     assert recover_beside_a_new_runner(connect(dsn=server.dsn())) == {}
 
 
+@pytest.mark.parametrize(("stop", "end"), [(devserver.stop, KILL), (crash, KILL), (devserver.stop, signal.SIGSTOP)])
+def test_stopping_runner_gives_up_all_but_its_lock_keys_after_a_restart(
+    migrated_server, connect, start, tmp_path, stop, end
+):
+    """As in `docker compose down` and `up`. The server cannot tell the killed runner from the frozen one."""
+    server = migrated_server
+    conn = connect(dsn=server.dsn())
+    command, _ = start(conn, server.dsn(), lock_key="key")
+    job_id = enqueue(conn, KIND, {"started": str(tmp_path / "second")}, max_attempts=1)
+    eventually((tmp_path / "second").exists)
+    command.signal(TERM)
+    eventually(lambda: value(conn, STOPPING))
+    command.signal(end)
+    conn.execute("checkpoint")  # test servers commit asynchronously
+    stop(server)
+    devserver.start(server.base, server.bin, OPTIONS, socket_dir=server.socket_dir, port=server.port)
+    conn = connect(dsn=server.dsn())
+    assert recover(conn) == {}
+    assert recover_beside_a_new_runner(conn) == {job_id: "pending"}
+    assert job(conn, job_id)["attempts"] == 0
+
+
 def test_frozen_runner_keeps_its_job_through_a_failover(connect, start):
     if not (devserver.find_bin() / "pg_basebackup").exists():
         missing("pg_basebackup", "these PostgreSQL binaries have no pg_basebackup")
@@ -156,3 +184,75 @@ def test_frozen_runner_keeps_its_job_when_a_pooler_loses_its_sessions(migrated_s
         end_sessions(conn)
         assert recover_beside_a_new_runner(conn) == {}
         command.signal(KILL)
+
+
+def test_forked_pool_does_not_keep_the_job_of_a_killed_runner(conn, dsn, start, tmp_path):
+    pool_pid = tmp_path / "pool"
+    command, job_id = start(conn, dsn, pool_pid=str(pool_pid))
+    try:
+        kill(conn, command)
+        eventually(lambda: not sessions(conn))  # the job's transaction has ended too
+        assert recover_beside_a_new_runner(conn) == {job_id: "pending"}
+    finally:
+        os.kill(int(pool_pid.read_text()), KILL)  # raises unless it has outlived the runner
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_forked_pool_does_not_harm_the_connections_of_its_runner(conn, dsn, caplog):
+    def handler(job, ctx):
+        connection = ctx.connection()
+        with ProcessPoolExecutor(1, get_context("fork"), initializer=connection.close) as pool:
+            pool.submit(os.getpid).result()
+        connection.execute("select")
+
+    pids = "select backend_pids from mdm.aa_job_known_runner"
+    with serving(dsn, {make_kind(conn, KIND): handler}, runner_id="forking"):
+        eventually(lambda: value(conn, SESSIONS, "forking") == 3)
+        before = value(conn, pids)
+        job_id = enqueue(conn, KIND, max_attempts=1)
+        eventually(lambda: job(conn, job_id)["completed_at"])
+        assert status(conn, job_id) == "done"
+        assert value(conn, SESSIONS, "forking") == 3
+        assert value(conn, pids) == before
+    assert said(caplog, "database_lost") == []
+
+
+def test_runner_whose_heartbeat_is_locked_out_does_not_claim_its_own_job(conn, dsn, monkeypatch):
+    """A connection limit would let in whichever thread comes first, so the test chooses."""
+    connect = session.connect
+
+    def connect_all_but_the_heartbeat(target, name, **options):
+        if name == "heartbeat":
+            raise psycopg.OperationalError("too many connections for role")
+        return connect(target, name, **options)
+
+    monkeypatch.setattr(announcer, "ANNOUNCE_SECONDS", 0)
+    held = Held()
+    job_id = enqueue(conn, make_kind(conn, KIND))
+    with serving(dsn, {KIND: held}, concurrency=2, runner_id="cut off") as runner:
+        held.entered()
+        eventually(lambda: value(conn, SESSIONS, "cut off") == 3)
+        monkeypatch.setattr(session, "connect", connect_all_but_the_heartbeat)
+        end_sessions(conn)
+        eventually(lambda: runner.pool._heartbeat.backoff.lasting_error and sessions(conn))
+        assert recover_beside_a_new_runner(conn) == {job_id: "pending"}
+        assert not held.inside.acquire(timeout=2)  # an idle runner polls every second
+        assert not runner.pool.ready
+        monkeypatch.setattr(session, "connect", connect)
+        held.entered()
+        assert held.contexts[0].cancelled
+        held.out.set()
+
+
+def test_long_jobs_run_together_after_two_crashes_and_apart_after_three(conn, dsn, tmp_path):
+    files = [tmp_path / name for name in "ab"]
+    jobs = [enqueue(conn, make_kind(conn, KIND), {"started": str(each)}, max_attempts=1) for each in files]
+    with hurried(dsn, "--kinds", KIND, "--handlers", "handlers.endless", "--processes", "1"):
+        for _ in range(3):
+            eventually(lambda: all(each.exists() for each in files))
+            for each in files:
+                each.unlink()
+            os.kill(int(job(conn, jobs[0])["claimed_by"].split("/")[1]), KILL)
+        eventually(lambda: any(job(conn, each)["releases"] for each in jobs))
+        assert sum(each.exists() for each in files) == 1
+        assert {job(conn, each)["recoveries"] for each in jobs} == {3}
