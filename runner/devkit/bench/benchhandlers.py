@@ -6,7 +6,9 @@ import asyncio
 import os
 import struct
 import threading
+from contextlib import suppress
 from dataclasses import dataclass
+from importlib import import_module
 from time import sleep, time
 from typing import Final
 
@@ -20,6 +22,11 @@ INSERT: Final = "insert into bench_effect (job_id) values (%s)"
 _thread = threading.local()
 
 jobs = Jobs()
+
+# A runner is suspended between its slices. It would take that for idleness, and close its connections.
+for _module in ("run.workers", "commit.committer"):
+    with suppress(ImportError):  # an old commit has other modules
+        vars(import_module(f"jobrunner.worker.{_module}"))["IDLE_SECONDS"] = 3600.0
 
 
 def record(t: float = 0) -> None:

@@ -16,7 +16,7 @@ from tables import Connection, settle, together, wait_until
 
 LONGEST_SECONDS: Final = 60.0
 LOOK_SECONDS: Final = 0.2
-WARM_UP_SHARE: Final = 0.2  # of the jobs; meanwhile, a worker opens its connections and its claims grow to full size
+WARM_UP_SHARE: Final = 0.2  # of the jobs; meanwhile, a new runner starts and opens its connections
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,19 +46,30 @@ def drain_loaded(bench: Bench, queue: Queue, dsn: str, conn: Connection, jobs: i
             with together(dsn, commands) if commands > 1 else nullcontext():
                 return [stack.enter_context(worker(bench, queue, dsn)).pid for _ in range(commands)]
 
-        return time_drain(bench, queue, conn, jobs, left, start)
+        return time_drain(bench, queue, conn, jobs, left, start, warm_up=int(WARM_UP_SHARE * jobs))
 
 
 def time_drain(
-    bench: Bench, queue: Queue, conn: Connection, jobs: int, left: Callable[[], int], start: Callable[[], Sequence[int]]
+    bench: Bench,
+    queue: Queue,
+    conn: Connection,
+    jobs: int,
+    left: Callable[[], int],
+    start: Callable[[], Sequence[int]],
+    warm_up: int = 0,
 ) -> Drained:
-    """Call `start`, which lets the workers begin and returns their process IDs, and time the jobs after the warm-up."""
+    """Call `start`, which lets the workers begin and returns their process IDs, and time the jobs.
+
+    The clock starts once `warm_up` jobs have begun. That would be unfair between different queues, because each has
+    claimed a different number of the other jobs by then.
+    """
     wal = wal_bytes(conn)
     rest = int(queue.work.beside_computing)  # that job never ends
-    pids = start()
-    warm_up = int(WARM_UP_SHARE * jobs)
-    wait_until(lambda: bench.started() > warm_up, LONGEST_SECONDS, f"the start of {queue.name} ({queue.work.name})")
     stopwatch = Stopwatch()
+    pids = start()
+    if warm_up:
+        wait_until(lambda: bench.started() > warm_up, LONGEST_SECONDS, f"the start of {queue.name} ({queue.work.name})")
+        stopwatch = Stopwatch()
     resident = _watch(lambda: bench.started() >= jobs and left() <= rest, pids)
     seconds, cpu_seconds = stopwatch.read()
     done = (jobs if queue.driver else bench.started()) - (left() - rest)

@@ -79,6 +79,11 @@ def ratio_spread(runs: Sequence[float], baseline: Sequence[float] | None) -> str
     return f"{middle} ({min(ratios):.2f} to {max(ratios):.2f})" if len(runs) > 1 else middle
 
 
+def common_rounds(values: Sequence[float], baseline: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
+    """Return the slices of the rounds in which both systems took part. A slow peer may have left early."""
+    return values[: len(baseline)], baseline[: len(values)]
+
+
 def ratio_interval(values: Sequence[float], baseline: Sequence[float]) -> tuple[float, float]:
     """Return the 95% confidence interval of the geometric mean of the ratios within each round. Needs two rounds."""
     logs = [log(value / other) for value, other in zip(values, baseline, strict=True)]
@@ -97,6 +102,7 @@ def ratio_text(values: Sequence[float], baseline: Sequence[float] | None) -> str
     """Format the ratio of some slices to those of a baseline, with its interval. Empty without a baseline."""
     if not baseline:
         return ""
+    values, baseline = common_rounds(values, baseline)
     low, high = ratio_interval(values, baseline)
     return f"{geometric_mean(values) / geometric_mean(baseline):.2f} ({low:.2f} to {high:.2f})"
 

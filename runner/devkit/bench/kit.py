@@ -20,7 +20,7 @@ from typing import IO, Final, NamedTuple, TypeVar
 
 import psycopg
 from commits import export
-from figures import Figure, percentile, ratio_interval
+from figures import Figure, common_rounds, percentile, ratio_interval
 from tables import settle, wait_until
 
 from devkit import devserver
@@ -53,6 +53,7 @@ class Options:
     markdown: bool = False
     slices: int = 2
     against: Sequence[str] = ()  # earlier commits
+    slow_peer_slices: int | None = None
 
 
 class Turns(NamedTuple):
@@ -116,6 +117,8 @@ class Bench:
         limit: str = "",
     ) -> None:
         """Like `report`, for slices: their geometric mean, and its ratio to the baseline with an interval."""
+        if of:
+            slices, of = common_rounds(slices, of)
         baseline, interval = (geometric_mean(of), ratio_interval(slices, of)) if of else (None, None)
         self._print(Figure(scenario, measure, geometric_mean(slices), unit, baseline, limit, slices, interval))
 

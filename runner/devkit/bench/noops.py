@@ -18,7 +18,7 @@ from slices import measure_in_turn, reload, slice_size
 from tables import Connection, number_of
 from work import Work
 
-JOBS: Final = 10_000
+JOBS: Final = 20_000
 BATCH: Final = 500
 CLIENTS: Final = 2
 # claim and finish of a batch, with the audit rows, as bare statements

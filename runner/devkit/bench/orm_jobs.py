@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
+from statistics import geometric_mean
 from time import monotonic, sleep
 from typing import Final
 
@@ -18,8 +19,9 @@ from work import ORM_WORKLOADS, Work
 from writes import ROUND_TRIP_SECONDS, delay_proxy
 
 FINISH: Final = "orm_finish"
-# The slowest peers get fewer jobs in a slice.
-MAX_JOBS: Final = {("procrastinate", "django"): 300, ("procrastinate", "sqlalchemy"): 300, ("dbos", "sqlalchemy"): 150}
+# The slower systems get fewer jobs in a slice, which still lasts for a second or more.
+FINISH_JOBS: Final = 600
+SLOW_PEER_JOBS: Final = {"celery": 600, "procrastinate": 300, "dbos": 300}
 BACKLOG_PER_SECOND: Final = 2_000  # more than a runner completes
 OTHER_JOB_SECONDS: Final = 0.2
 OTHER_JOB: Final = f"select mdm.enqueue_job('noop', {NOW}, p_priority => 1)"
@@ -81,24 +83,41 @@ def _workloads(bench: Bench) -> list[Work]:
 
 def _queues(bench: Bench, work: Work) -> list[Queue]:
     """Return the limit, then ours with and without `ctx.finish`, then the peers."""
-    finishing = replace(work, name=f"{work.name} with ctx.finish", handler=FINISH)
+    finishing = replace(work, name=f"{work.name} with ctx.finish", handler=FINISH, jobs=min(work.jobs, FINISH_JOBS))
     ours = [replace(OURS, work=each) for each in ([finishing] if work.steps else [finishing, work])]
     theirs = [
-        replace(peer, work=work, max_jobs=MAX_JOBS.get((peer.name, work.name), work.jobs))
+        _sized(bench, replace(peer, work=each))
         for peer in (*PEERS, DBOS)
         if work.name in peer.workloads and is_usable(bench, peer)
+        for each in _settings(peer, work)
     ]
-    # The best size of Celery's pool depends on how long its processes wait for the server, so it runs with two sizes.
-    few = replace(work, name=f"{work.name} with a small pool", concurrency=2 * CORES)
-    theirs += [replace(peer, work=few) for peer in theirs if peer.name == "celery"]
-    theirs.sort(key=lambda peer: peer.name == DBOS.name)  # last, so that the two pools are neighbors
     return [replace(NO_QUEUE, work=work), *ours, *theirs]
+
+
+def _sized(bench: Bench, peer: Queue) -> Queue:
+    if peer.name not in SLOW_PEER_JOBS:
+        return peer
+    jobs = SLOW_PEER_JOBS[peer.name]
+    if peer.name == DBOS.name and peer.work.orm == "sqlalchemy":  # its transactions take three times as long
+        jobs //= 3
+    return replace(peer, max_jobs=jobs, max_slices=bench.options.slow_peer_slices or bench.options.slices)
+
+
+def _settings(peer: Queue, work: Work) -> list[Work]:
+    """Return the ways to run a peer. Which is best depends on the ORM, and on the distance to the server."""
+    if peer.name == "celery":
+        return [work, replace(work, name=f"{work.name} with a small pool", concurrency=2 * CORES)]
+    if peer.name == "pgqueuer":
+        return [work, replace(work, name=f"{work.name} with a bound", bounded=True)]
+    return [work]
 
 
 def _compare(bench: Bench, scenario: str, queues: list[Queue]) -> None:
     results = measure_in_turn(bench, scenario, queues)
     limit = queues[0]
     ours = [queue for queue in reversed(queues) if not queue.driver]
+    slowest_first = sorted(queues, key=lambda queue: geometric_mean(results[queue].rates))
+    best = {queue.name: queue for queue in slowest_first}
     rows = []
     for queue in queues:
         rates = results[queue].rates
@@ -108,6 +127,8 @@ def _compare(bench: Bench, scenario: str, queues: list[Queue]) -> None:
         what = f"{queue.work.name}, {queue.name}"
         bench.compare(scenario, what, rates, "jobs/s", baseline, limit.name)
         bench.compare(scenario, f"{what}: CPU of the machine", cpu, "µs/job")
+        if of_peer and queue is not best[queue.name]:
+            continue
         for each in ours if of_peer else ():
             bench.compare(scenario, f"{each.work.name}, ours", results[each].rates, "jobs/s", of_peer, queue.name)
         ratios = [ratio_text(rates, baseline), *(ratio_text(results[each].rates, of_peer) for each in ours)]
@@ -123,6 +144,8 @@ def _describe(bench: Bench, queue: Queue) -> tuple[str, str]:
         return "No queue (the limit)", ""
     if queue.name == "celery":
         return f"{label(bench, queue)}, {queue.work.concurrency} processes", "at least once"
+    if queue.name == "pgqueuer":
+        return f"{label(bench, queue)}, {'with' if queue.work.bounded else 'without'} a bound", "at least once"
     is_atomic = queue.work.handler == FINISH or (queue.name == DBOS.name and queue.work.orm == "sqlalchemy")
     return label(bench, queue) if queue.driver else _method(queue), "exactly once" if is_atomic else "at least once"
 

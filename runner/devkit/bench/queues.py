@@ -58,6 +58,7 @@ class Queue:
     needs: str = ""  # the modules that a Python driver imports
     workloads: tuple[str, ...] = ()  # those that the driver implements
     max_jobs: int = sys.maxsize  # keeps a slice of a slower peer to about a second
+    max_slices: int = sys.maxsize
     on_redis: bool = False
     work: Work = field(default_factory=Work)
     processes: int = 1
@@ -123,7 +124,7 @@ PEERS: Final = (
         variable="BENCH_PYTHON",
         needs="pgqueuer, asyncpg, uvloop",
         workloads=(*BASIC, "async", "write-separately", "wait-max-running", *ORMS),
-        max_jobs=3_000,
+        max_jobs=6_000,
     ),
     Queue(
         "procrastinate",

@@ -63,11 +63,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--runs", type=int, help="rounds of scenarios without slices (default: 3, or 1 with --quick)")
     parser.add_argument("--slices", type=int, help="slices per system (default: 12, or 2 with --quick)")
     parser.add_argument(
+        "--slow-peer-slices", type=int, metavar="N", help="orm: fewer slices for Celery, Procrastinate and DBOS"
+    )
+    parser.add_argument(
         "--against",
         action="append",
         default=[],
         metavar="COMMIT",
-        help="scenarios with slices, fan-out, orm-backlog and incidents: compare with this commit too (repeatable)",
+        help="scenarios with slices, workflows, fan-out, orm-backlog, incidents: also measure this commit (repeatable)",
     )
     parser.add_argument(
         "--workload",
@@ -96,8 +99,9 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error("--minutes must be more than 0")
     if options.runs is not None and options.runs < 1:
         parser.error("--runs must be at least 1")
-    if options.slices is not None and options.slices < 2:
-        parser.error("--slices must be at least 2, or a ratio has no interval")
+    for flag, slices in (("--slices", options.slices), ("--slow-peer-slices", options.slow_peer_slices)):
+        if slices is not None and slices < 2:
+            parser.error(f"{flag} must be at least 2, or a ratio has no interval")
     for commit in options.against:
         if resolve(commit) is None:
             parser.error(f"--against: this repository has no commit {commit}")
@@ -120,6 +124,7 @@ def main(arguments: list[str] | None = None) -> int:
         options.markdown,
         options.slices or (2 if options.quick else 12),
         options.against,
+        options.slow_peer_slices,
     )
     with durable_server(asked) as bench:
         if not (bench.server.bin / "pgbench").exists():

@@ -2,6 +2,7 @@
 
 Each system has a database and a worker for the whole comparison. In a round, each drains one small backlog, a slice,
 while the other workers are suspended. Ratios are taken within a round, so that both sides have had the same machine.
+A slice is timed whole, from the moment its worker resumes, so that every claim and every completion counts.
 
 A worker is never suspended in the middle of a backlog: its timeouts would expire, and it would slow down afterwards.
 """
@@ -80,9 +81,10 @@ def measure_in_turn(
 def _take_turns(bench: Bench, contestants: dict[Queue | Contestant, Contestant]) -> dict[Queue | Contestant, Slices]:
     results = {key: Slices() for key in contestants}
     order = list(contestants)
-    for _ in range(bench.options.slices):
+    for finished in range(bench.options.slices):
+        order = [key for key in order if not isinstance(key, Queue) or finished < key.max_slices]
         with ThreadPoolExecutor() as threads:  # all before the first drain, so that the drains follow closely
-            list(threads.map(lambda each: each.load(), contestants.values()))
+            list(threads.map(lambda key: contestants[key].load(), order))
         for key in order:
             results[key].drains.append(contestants[key].drain())
         order.reverse()
@@ -112,6 +114,8 @@ class _Served:
             load(self.queue, self.dsn, self.jobs)
         else:
             reload(self.queue, self.dsn, self.conn, self.jobs)
+        if not self.queue.driver:  # an enqueue notifies only a runner that has lately announced that it waits
+            self.conn.execute("select pg_notify('mdm_jobs', %s)", (self.queue.work.handler,))
 
     def drain(self) -> Drained:
         drained = time_drain(self.bench, self.queue, self.conn, self.jobs, self.left, self._resume)

@@ -33,6 +33,7 @@ class Work:
     children_run: str = "queued"  # DBOS also has "in-process" and "steps"
     orm: str = ""  # "django" or "sqlalchemy"
     steps: int = 0  # saved before the ORM's transaction
+    bounded: bool = False  # PgQueuer claims only as many jobs as two of its batches have
     acks_late: bool = True  # of the tasks in same_tasks.py
 
 
@@ -107,7 +108,7 @@ COMPUTING: Final = {
     )
 }
 # Every job reads a row and inserts one, in a transaction of its ORM.
-ORM: Final = replace(PLAIN, handler="orm_separately", module="ormhandlers", jobs=600, writes=True)
+ORM: Final = replace(PLAIN, handler="orm_separately", module="ormhandlers", jobs=2_000, writes=True)
 ORM_WORKLOADS: Final = {
     work.name: work
     for work in (

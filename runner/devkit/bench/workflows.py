@@ -72,6 +72,8 @@ def _fan_out(bench: Bench) -> None:
 def _compare(bench: Bench, ours: Work, theirs: list[Work]) -> None:
     """DBOS gets less work, so that a round takes seconds."""
     systems = {"": partial(_on_runner, bench, ours)}
+    for commit in bench.options.against:
+        systems[f"{commit}, {_size(ours)}"] = partial(_on_runner, bench, ours, commit)
     if is_usable(bench, DBOS):
         for work in theirs:
             title = f"{label(bench, DBOS)}, {DBOS_WAYS[work.children_run]}, {_size(work)}"
@@ -91,15 +93,15 @@ def _size(work: Work) -> str:
     return f"{work.jobs:,} chains of {work.children}" if work.handler == "chain" else f"a fan-out of {work.children:,}"
 
 
-def _on_runner(bench: Bench, work: Work) -> float:
-    with bench.database() as dsn, psycopg.connect(dsn, autocommit=True) as conn:
+def _on_runner(bench: Bench, work: Work, commit: str = "") -> float:
+    with bench.database(commit) as dsn, psycopg.connect(dsn, autocommit=True) as conn:
         conn.execute("select mdm.set_job_kind(%s)", (work.handler,))
         conn.execute(
             "select mdm.enqueue_job(%s, jsonb_build_object('children', %s::int)) from generate_series(1, %s)",
             (work.handler, work.children, work.jobs),
         )
         settle(conn)
-        with _runner(bench, dsn):
+        with _runner(bench, dsn, commit):
             return _children_per_second(bench, work)
 
 
@@ -112,10 +114,10 @@ def _on_dbos(bench: Bench, work: Work) -> float:
             return _children_per_second(bench, work)
 
 
-def _runner(bench: Bench, dsn: str) -> AbstractContextManager[object]:
+def _runner(bench: Bench, dsn: str, commit: str = "") -> AbstractContextManager[object]:
     with psycopg.connect(dsn) as conn:
         conn.execute("select mdm.set_job_kind(k) from unnest(%s::text[]) k", (list(KINDS),))
-    return bench.runner(dsn, "--concurrency=16", kinds=",".join(KINDS), handlers="workflowhandlers")
+    return bench.runner(dsn, "--concurrency=16", kinds=",".join(KINDS), handlers="workflowhandlers", commit=commit)
 
 
 def _children_per_second(bench: Bench, work: Work) -> float:

@@ -20,6 +20,7 @@ from pgqueuer.queries import Queries
 DSN: Final = os.environ["BENCH_DSN"]
 DEQUEUERS: Final = 2
 BATCH: Final = 100
+MAX_TASKS: Final = 2 * BATCH if WORK["bounded"] else None  # of each dequeuer; it accepts no less
 
 
 async def bulk(queries: Any, jobs: int) -> None:
@@ -59,7 +60,8 @@ async def work() -> None:
             each.shutdown.set()
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop)
-    await asyncio.gather(*[each.run(batch_size=BATCH, dequeue_timeout=timedelta(seconds=5)) for each in dequeuers])
+    settings = {"batch_size": BATCH, "max_concurrent_tasks": MAX_TASKS, "dequeue_timeout": timedelta(seconds=5)}
+    await asyncio.gather(*[each.run(**settings) for each in dequeuers])
 
 
 async def main(command: str, count: str = "0") -> None:
