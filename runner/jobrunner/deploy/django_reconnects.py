@@ -50,7 +50,7 @@ def _remedy(connection: Any) -> str | None:
     if handler_type.get() is None or connection.vendor != "postgresql" or settings["OPTIONS"].get("pool"):
         return None
     if handler_type.get() == "async":
-        return 'async handlers need Django\'s pool: set OPTIONS={"pool": True}, CONN_HEALTH_CHECKS and CONN_MAX_AGE=0'
+        return 'async handlers need Django\'s pool: set OPTIONS={"pool": True} and CONN_MAX_AGE=0'
     if getattr(sys.modules.get("celery"), "current_task", None):  # Celery closes connections whatever their age
         return "set both CONN_MAX_AGE=60 in DATABASES and CELERY_DB_REUSE_MAX=1000"
     return "set CONN_MAX_AGE=60 in DATABASES" if settings["CONN_MAX_AGE"] == 0 else None

@@ -9,11 +9,12 @@ import functools
 import inspect
 import os
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import Any, Final
 
 from jobrunner.client.default import awaited
+from jobrunner.deploy.django_health import check_at_checkout, check_before_use, is_idle, note_answer
 from jobrunner.deploy.django_reconnects import handler_type, reconnects
 from jobrunner.execution.standby import mark_after_asking, mark_if_standby, may_be_from_standby
 from jobrunner.job import Context, Handler, Job
@@ -43,14 +44,17 @@ def with_fresh_connections(handler: Handler) -> Handler:
     from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
     db = import_module("django.db")
-    pooled = [alias for alias, each in db.connections.settings.items() if _has_unchecked_pool(each)]
-    for receiver in (_watch_for_standby, reconnects.count):
+    pooled = [alias for alias, each in db.connections.settings.items() if each["OPTIONS"].get("pool")]
+    for receiver in (_watch_statements, reconnects.count):
         import_module("django.db.backends.signals").connection_created.connect(receiver)
 
     def run(job: Job, ctx: Context) -> Any:
         db.close_old_connections()
-        _check_before_use(db.connections)
-        _check_pools(db.connections, pooled)
+        for connection in db.connections.all(initialized_only=True):
+            check_before_use(connection)
+            _watch_statements(connection)  # it may have connected during the imports
+        for alias in pooled:
+            check_at_checkout(db.connections[alias])
         token = handler_type.set("plain")
         try:
             return handler(job, ctx)
@@ -69,8 +73,8 @@ def with_fresh_connections(handler: Handler) -> Handler:
         async with ThreadSensitiveContext():
             token = handler_type.set("async")
             try:
-                if pooled:
-                    await sync_to_async(_check_pools)(db.connections, pooled)
+                for alias in pooled:
+                    check_at_checkout(db.connections[alias])
                 return await awaited(handler(job, ctx))
             finally:
                 handler_type.reset(token)
@@ -80,28 +84,24 @@ def with_fresh_connections(handler: Handler) -> Handler:
     return functools.update_wrapper(wrapper, handler)  # keeps the settings and the requirements of `needs`
 
 
-def _check_before_use(connections: Any) -> None:
-    """Act as if CONN_HEALTH_CHECKS were set: a connection kept from an earlier job is tested at its first use."""
-    for connection in connections.all(initialized_only=True):
-        connection.health_check_enabled = True
-        _watch_for_standby(connection)  # it may have connected during the imports
+def _watch_statements(connection: Any, **_: object) -> None:
+    if connection.vendor == "postgresql" and _execute not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _execute)  # Django removes the application's from the end
 
 
-def _watch_for_standby(connection: Any, **_: object) -> None:
-    if connection.vendor == "postgresql" and _note_standby not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _note_standby)  # Django removes the application's from the end
-
-
-def _note_standby(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
+def _execute(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
+    """Run a statement, and note that the server has answered, or that it is a standby."""
+    connection = context["connection"]
     try:
-        return execute(sql, params, many, context)
+        result = execute(sql, params, many, context)
     except Exception as error:
-        connection = context["connection"]
         if mark_if_standby(error, connection.connection):
             setattr(connection, ON_STANDBY, connection.connection)
         elif may_be_from_standby(error):
             _ask_at_rollback(error, connection)
         raise
+    note_answer(connection)
+    return result
 
 
 def _ask_at_rollback(error: BaseException, connection: Any) -> None:
@@ -114,12 +114,8 @@ def _ask_at_rollback(error: BaseException, connection: Any) -> None:
 
     if not connection.autocommit:
         connection.rollback = rollback
-    elif not _is_in_transaction(connection.connection):  # as after a BEGIN of the handler's own
+    elif is_idle(connection.connection):  # as after a BEGIN of the handler's own
         mark_after_asking(error, connection.connection)
-
-
-def _is_in_transaction(driver_connection: Any) -> bool:
-    return bool(driver_connection.info.transaction_status)  # 0 is idle, in psycopg and psycopg2
 
 
 def _drop_standbys(connections: Any) -> None:
@@ -129,15 +125,3 @@ def _drop_standbys(connections: Any) -> None:
         if refusing is not None and refusing is connection.connection:
             refusing.close()
             connection.close()
-
-
-def _has_unchecked_pool(database: Mapping[str, Any]) -> bool:
-    return bool(database["OPTIONS"].get("pool")) and not database["CONN_HEALTH_CHECKS"]
-
-
-def _check_pools(connections: Any, aliases: Iterable[str]) -> None:
-    """Replace the broken connections in Django's pools, which would hand them out untested."""
-    for alias in aliases:
-        pool = getattr(connections[alias], "pool", None)
-        if pool is not None and hasattr(pool, "check") and not pool.closed:
-            pool.check()
