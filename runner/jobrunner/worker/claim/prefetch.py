@@ -6,7 +6,7 @@ slow handlers, that adds none. In a backlog, a small claim is also "topped up" w
 
 from __future__ import annotations
 
-from math import inf
+from math import ceil, inf
 from typing import Final
 
 AHEAD_SECONDS: Final = 0.1  # about this much work is claimed in advance
@@ -15,6 +15,7 @@ TOP_UP_SECONDS: Final = 0.25  # the most work that is added to a small claim
 MAX_TOP_UP: Final = 8
 LIMITS_SEEN_SECONDS: Final = 60.0  # after a job with a limit, more of them are expected for this long
 START_MARGIN: Final = 3  # prefetch so little that a job with a rate waits for only a third of its time to start
+CLAIM_MARGIN: Final = 2  # the waiting jobs should keep the workers busy for this many times as long as a claim takes
 MAX_CLAIM: Final = 500
 MAX_AHEAD: Final = 3 * MAX_CLAIM
 MAX_UNREPORTED: Final = 5000  # jobs that the process may hold beyond its concurrency
@@ -53,6 +54,7 @@ class Prefetch:
 
     def __init__(self, concurrency: int, now: float) -> None:
         self.max_held = concurrency + MAX_UNREPORTED
+        self.claim_seconds = AHEAD_SECONDS  # how long the last claim took
         self._ahead = 0  # jobs that may wait for a worker
         self._min_claim = 0
         self._max_claim = MAX_CLAIM
@@ -68,9 +70,13 @@ class Prefetch:
         """The number of free workers at which to claim.
 
         While jobs are prefetched it is negative: -n means to claim when only n jobs are still waiting for a worker.
-        That is when a third of the prefetched jobs have started.
+        That is when a third of the prefetched jobs have started. If claims are quick, it is when up to two thirds have,
+        because fewer and larger claims cost less.
         """
-        return -(self._ahead * 2 // 3) if self._ahead else 1
+        if not self._ahead:
+            return 1
+        needed = ceil(CLAIM_MARGIN * self.claim_seconds * self._current.per_second)
+        return -min(max(needed, self._ahead // 3), self._ahead * 2 // 3)
 
     def measure(self, completed: int, now: float, run_seconds: float = 0.0) -> None:
         """Update the speed from the total number of completed runs, and their total duration."""
