@@ -21,5 +21,5 @@ $$;
 
 comment on function mdm.release_unstarted_jobs(bigint[], bigint[], interval[]) is
   'Like release_jobs, for jobs whose handlers were not called under these leases. They do not count towards '
-  'max_rate or max_rate_per_tenant. One that has not started before either can still expire, and a delay does not '
+  'a rate. One that has not started before either can still expire, and a delay does not '
   'move its deadline. Raises MJ005 if the arrays differ in length.';

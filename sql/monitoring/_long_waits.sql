@@ -235,11 +235,10 @@ begin
   return p_job.due_at is not null
     or exists (
       select
-      from unnest(array['kind', 'tenant']) s (scope)
-      cross join mdm._limits_of_kinds(array[p_kind.job_kind]) m
-      cross join lateral mdm._rate_of(m, s.scope, p_job.tenant_id) r
-      cross join lateral mdm._bucket(m, s.scope, p_job.tenant_id) b
-      where mdm._is_rate_reached(m, s.scope, p_job.tenant_id)
+      from mdm._buckets_of(p_job) m
+      cross join lateral mdm._rate_of(m.of_limit, m.scope, p_job.tenant_id) r
+      cross join lateral mdm._bucket(m.of_limit, m.scope, p_job.tenant_id) b
+      where mdm._is_rate_reached(m.of_limit, m.scope, p_job.tenant_id)
         -- The last claim emptied the bucket, and the next token has not been waiting for long.
         or (b.o_tokens <= r.o_burst / 4
           and date_part('epoch', c_now - b.o_tokens_at) - (1 - b.o_tokens) / nullif(r.o_per_second, 0)
@@ -265,11 +264,14 @@ as $$
 begin
   if p_reason = 'rate limited' then
     return (
-      select case s.scope when 'kind' then mdm._kind_limit(m.name) else mdm._tenant_limit(p_job.tenant_id, m.name) end
-      from unnest(array['kind', 'tenant']) s (scope)
-      cross join mdm._limits_of_kinds(array[p_job.job_kind]) m
-      order by not mdm._is_rate_reached(m, s.scope, p_job.tenant_id),
-        (mdm._rate_of(m, s.scope, p_job.tenant_id)).o_per_second
+      -- A lock key has no settings of its own, so its rate counts as one of the whole limit.
+      select case m.scope
+          when 'tenant' then mdm._tenant_limit(p_job.tenant_id, m.owner)
+          else mdm._kind_limit(m.owner)
+        end
+      from mdm._buckets_of(p_job) m
+      order by not mdm._is_rate_reached(m.of_limit, m.scope, p_job.tenant_id),
+        (mdm._rate_of(m.of_limit, m.scope, p_job.tenant_id)).o_per_second, m.scope <> 'kind'
       limit 1);
   end if;
   return (

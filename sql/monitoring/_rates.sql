@@ -1,5 +1,26 @@
 -- Rates as operators see them.
 
+create or replace function mdm._buckets_of(p_job mdm.aa_job)
+returns table (of_limit mdm._limit, scope text, owner text)
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select b.of_limit, s.scope, l.name
+    from unnest(array['key', 'tenant', 'kind']) s (scope)
+    cross join mdm._limits_of_kinds(array[p_job.job_kind]) l
+    cross join lateral (
+      select l where s.scope <> 'key'
+      union all
+      select k from mdm._limit_of_key(l, p_job.lock_key) k where s.scope = 'key') b (of_limit);
+end
+$$;
+
+comment on function mdm._buckets_of(mdm.aa_job) is
+  'The buckets from which a job would need a token if they had a rate, each with its kind or shared limit. Private.';
+
 -- A bucket that is in full use still has a few tokens for moments, so this is not the same as being empty.
 create or replace function mdm._is_rate_reached(p_limit mdm._limit, p_scope text, p_tenant_id uuid)
 returns boolean
@@ -100,6 +121,56 @@ $$;
 comment on function mdm._seconds_at_tenant_rates(mdm._limit, text, jsonb, float8) is
   'Like _seconds_at_rate, for the tenants'' buckets in one limit. Private.';
 
+-- Likewise for the slowest lock key. All keys have the same rate, so only their jobs and cool-downs differ.
+create or replace function mdm._seconds_at_key_rates(
+  p_limit mdm._limit,
+  p_job_kind text,
+  p_dues jsonb,
+  p_sample_share float8,
+  out o_seconds double precision,
+  out o_has_rate boolean)
+returns record
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_slowest constant int := 20;
+  c_now constant timestamptz := clock_timestamp();
+  c_any_key constant mdm._limit := (select k from mdm._limit_of_key(p_limit, '') k);
+  c_per_second constant float8 := mdm._per_second(c_any_key.max_rate_per_tenant);
+begin
+  o_has_rate := false;
+  if c_any_key.name is null then
+    return;
+  end if;
+  select max(mdm._seconds_in_bucket(k, 'key', s.tenant_id, s.jobs)), count(c_per_second) > 0
+  into o_seconds, o_has_rate
+  from (
+    select g.tenant_id, g.lock_key, sum(g.jobs) as jobs
+    from (
+      select j.tenant_id, j.lock_key, j.job_kind,
+        (p_dues -> j.job_kind)::float8 * count(*) / sum(count(*)) over (partition by j.job_kind) as jobs
+      from mdm.aa_job j tablesample system (100 * p_sample_share) repeatable (0)
+      where j.status = 'pending'
+        and j.job_kind = any (p_limit.job_kinds)
+        and coalesce(j.due_at, j.available_at) <= c_now
+      group by j.tenant_id, j.lock_key, j.job_kind) g
+    where g.lock_key is not null
+    group by g.tenant_id, g.lock_key
+    having bool_or(g.job_kind = p_job_kind)
+    order by coalesce(sum(g.jobs) / c_per_second, 0) + coalesce((
+      select date_part('epoch', c.ends_at - c_now)
+      from mdm._cool_down_of(mdm._name_with_key(p_limit.name, g.lock_key), true, g.tenant_id, c_now) c
+      where c_any_key.cool_down_names is not null), 0) desc
+    limit c_slowest) s
+  cross join lateral mdm._limit_of_key(p_limit, s.lock_key) k;
+end
+$$;
+
+comment on function mdm._seconds_at_key_rates(mdm._limit, text, jsonb, float8) is
+  'Like _seconds_at_rate, for the buckets of the lock keys in one limit. Private.';
+
 -- p_dues has the number of due jobs of each kind that is not paused.
 create or replace function mdm._seconds_at_rate(
   p_job_kind text,
@@ -115,16 +186,19 @@ as $$
 declare
   v_limit mdm._limit;
   v_tenants record;
+  v_keys record;
   v_closed_seconds float8;
 begin
   o_has_rate := false;
   for v_limit in select l.* from mdm._limits_of_kinds(array[p_job_kind]) l loop
     o_seconds := greatest(o_seconds, mdm._seconds_in_bucket(v_limit, 'kind', null,
       (select sum((p_dues -> k.job_kind)::float8) from unnest(v_limit.job_kinds) k (job_kind))));
-    o_has_rate := o_has_rate or v_limit.max_rate is not null;
+    v_closed_seconds := greatest(date_part('epoch', mdm._cool_down_end(v_limit, 'kind', null) - clock_timestamp()), 0);
+    v_keys := mdm._seconds_at_key_rates(v_limit, p_job_kind, p_dues, p_sample_share);
+    o_seconds := greatest(o_seconds, v_closed_seconds + v_keys.o_seconds);
+    o_has_rate := o_has_rate or v_limit.max_rate is not null or v_keys.o_has_rate;
     continue when not v_limit.has_tenant_rates and v_limit.cool_down_names is null;
     v_tenants := mdm._seconds_at_tenant_rates(v_limit, p_job_kind, p_dues, p_sample_share);
-    v_closed_seconds := greatest(date_part('epoch', mdm._cool_down_end(v_limit, 'kind', null) - clock_timestamp()), 0);
     o_seconds := greatest(o_seconds, v_closed_seconds + v_tenants.o_seconds);
     o_has_rate := o_has_rate or v_tenants.o_has_rate;
   end loop;

@@ -126,7 +126,8 @@ declare
   v_known text[] := v_registered || array(select k.runner_id from mdm.aa_job_known_runner k);
   -- Under a low rate, a worker shows itself only once for each token.
   v_since timestamptz := p_since - make_interval(secs => coalesce(
-    (select 1 / min(least(mdm._per_second(l.max_rate), mdm._per_second(l.max_rate_per_tenant)))
+    (select 1 / min(least(mdm._per_second(l.max_rate), mdm._per_second(l.max_rate_per_tenant),
+      (select mdm._per_second(k.max_rate_per_tenant) from mdm._limit_of_key(l, '') k)))
     from mdm._limits_of_kinds(array[p_kind.job_kind]) l), 0));
 begin
   return exists (
@@ -187,18 +188,19 @@ begin
   select count(*), min(due.since)
   into v_jobs, v_due_since
   from (
-    select j.tenant_id, j.created_at, j.available_at as since
+    select j.tenant_id, j.lock_key, j.created_at, j.available_at as since
     from mdm._unparked_jobs(p_kind.job_kind, mdm._times_until(v_since)) j
     union all
-    select w.tenant_id, w.created_at, w.due_at
-    from (select j.tenant_id, j.created_at, j.due_at from mdm._parked_jobs(p_kind.job_kind) j limit c_counted) w
+    select w.tenant_id, w.lock_key, w.created_at, w.due_at
+    from (
+      select j.tenant_id, j.lock_key, j.created_at, j.due_at from mdm._parked_jobs(p_kind.job_kind) j limit c_counted) w
     where w.due_at <= v_since
     limit c_counted) due
   where (due.tenant_id = any (v_served)) is not true
     and due.created_at <= v_since  -- a job can be enqueued with a time in the past
     -- During a cool-down, a worker outside the registry cannot show itself.
     and not (mdm._is_member_or_cooled(p_kind)
-      and exists (select from mdm._latest_cool_down(p_kind, due.tenant_id, v_since)));
+      and exists (select from mdm._latest_cool_down(p_kind, due.tenant_id, due.lock_key, v_since)));
   if v_jobs = 0 or mdm._has_unregistered_worker(p_kind, v_since) then
     return;
   end if;

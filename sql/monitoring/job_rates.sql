@@ -24,5 +24,5 @@ $$;
 
 comment on function mdm.job_rates() is
   'Returns a row for each kind with a rate, a shared limit or a recent cool-down: whether the max_rate of the kind or '
-  'its shared limit is in full use, and whether any tenant has jobs that wait for its own rate. A cool-down counts as '
-  'a rate in full use.';
+  'its shared limit is in full use, and whether any tenant or lock key has jobs that wait for its own rate. A '
+  'cool-down counts as a rate in full use.';

@@ -110,7 +110,7 @@ RULES: dict[str, LiteralString] = {
             -- Like _running_jobs, this tells a caller only whether the limit of its job is reached.
             '_peak_running',
             -- Its callers tell only whether any job gets through a cool-down that covers the caller's.
-            '_latest_done_jobs',
+            '_recently_done_jobs',
             -- The lanes of a claim are those of its tenants.
             '_jobs_of_lane', '_first_job_between', '_first_lanes_of_kinds', '_lock_oldest', '_turns_up_to',
             '_take_turns', '_lock_in_sorted_turns',

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from factories.jobs import call, claim, cool_down, enqueue_many, make_kind, value
+from factories.jobs import call, claim, cool_down, cool_down_key, enqueue, enqueue_many, ids, make_kind, value
 
 HOURS_LEFT = "select round(date_part('epoch', ends_at - now()) / 3600) from mdm.v_job_cool_down"
 HOUR = timedelta(hours=1)
@@ -67,3 +67,35 @@ def test_maintenance_never_hides_a_new_cool_down(conn, jobs, overlap, maintenanc
     steps = [drop_old, lambda worker: cool_down(worker, jobs[1], delay=HOUR)]
     overlap(*(steps if maintenance_first else reversed(steps)))
     assert value(conn, HOURS_LEFT) == 1
+
+
+class TestLockKeys:
+    @pytest.fixture
+    def line(self, conn):
+        make_kind(conn, "sync", max_running_per_lock_key=9, max_rate_per_lock_key="1/h", burst_per_lock_key=2)
+        return [enqueue(conn, "sync", lock_key="shop") for _ in range(5)]
+
+    def test_two_claims_cannot_take_the_same_tokens(self, conn, line, other, impatient):
+        first = claim(other, "sync")
+        assert claim(impatient, "sync", limit=9) == []
+        other.commit()
+        assert ids(first + claim(impatient, "sync", limit=9)) == line[:2]
+
+    def test_refund_waits_for_a_claim_of_its_key(self, conn, line, overlap):
+        """Without the key's lock, the refund would replace the balance from before that claim."""
+        [first] = claim(conn, "sync")
+        overlap(
+            lambda early: claim(early, "sync"),
+            lambda late: call(late, "release_unstarted_jobs", job_ids=[first["id"]], lease_nos=[first["lease_no"]]),
+        )
+        assert len(claim(conn, "sync", limit=9)) == 1
+
+    def test_maintenance_keeps_the_flag_for_a_cool_down_that_is_not_committed(self, conn, line, other, impatient):
+        first, second = claim(conn, "sync", limit=2)
+        make_kind(conn, "sync", max_rate_per_lock_key=None)
+        leave_only_the_flag(conn, first)
+        cool_down_key(other, second, delay=HOUR)
+        drop_old(impatient)
+        other.commit()
+        drop_old(impatient)
+        assert claim(conn, "sync") == []

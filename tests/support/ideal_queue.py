@@ -5,6 +5,7 @@ of one priority share their places evenly, the tenants of each take turns, and a
 serves all kinds, so the members of a shared limit need no turns of their own.
 """
 
+from collections import Counter
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import groupby, permutations
@@ -22,6 +23,13 @@ class Limit:
     tokens_of: dict = field(default_factory=dict)  # by tenant
     cools_down: bool = False
     cooling_tenants: set = field(default_factory=set)
+    burst_per_key: float = inf
+    used_by_key: Counter = field(default_factory=Counter)  # tokens, by tenant and lock key
+    cooling_keys: set = field(default_factory=set)  # of tenant and lock key
+
+    def tokens_of_key(self, job):
+        key = job.tenant, job.key
+        return 0 if key in self.cooling_keys else self.burst_per_key - self.used_by_key[key]
 
 
 @dataclass(eq=False)
@@ -67,7 +75,7 @@ class IdealQueue:
         return [job for job in self.jobs.values() if job.status == status]
 
     def is_next_for_its_key(self, job, now):
-        """A key's jobs start in order, for as long as none of those that would then run allows fewer."""
+        """A key's jobs start in order, while each has its tokens, and none of those that would run allows fewer."""
         line = [other for other in self.jobs.values() if (other.tenant, other.key) == (job.tenant, job.key)]
         ready = [o for o in line if o.status == "pending" and o.due_at <= now and not self.kinds[o.kind].paused]
         blocker = min((other.id for other in line if self.kinds[other.kind].strict_order), default=None)
@@ -76,6 +84,9 @@ class IdealQueue:
         elif job.id <= blocker:
             ahead = [other for other in ready if other.id < job.id]
         else:
+            return False
+        needs = Counter(limit for other in [job, *ahead] for limit in self.kinds[other.kind].limits)
+        if any(tokens > limit.tokens_of_key(job) for limit, tokens in needs.items()):
             return False
         together = [job, *ahead, *(other for other in line if other.status == "running")]
         return all(len(together) <= self.kinds[other.kind].max_running_per_lock_key for other in together)
@@ -135,12 +146,15 @@ class IdealQueue:
         job.has_started = True
         for limit in self.kinds[job.kind].limits:
             limit.tokens -= 1
+            limit.used_by_key[job.tenant, job.key] += 1
             if job.tenant in limit.tokens_of:
                 limit.tokens_of[job.tenant] -= 1
 
-    def cool_down(self, job, *, per_tenant):
+    def cool_down(self, job, *, per_tenant, per_lock_key=False):
         limit = self.kinds[job.kind].limits[-1]
-        if per_tenant:
+        if per_lock_key and job.key is not None:
+            limit.cooling_keys.add((job.tenant, job.key))
+        elif per_tenant or per_lock_key:
             limit.cooling_tenants.add(job.tenant)
         else:
             limit.cools_down = True

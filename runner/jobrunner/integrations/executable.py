@@ -188,7 +188,8 @@ def _postponement(stdout: Tail, reason: str) -> Snooze:
     with suppress(ValueError, RecursionError):
         answer = json.loads(stdout.text.rpartition("\n")[2])
         if isinstance(answer, dict) and answer.get("rate_limited", False) is not False:
-            return RateLimited(answer["rate_limited"], reason, per_tenant=answer.get("per_tenant") is True)
+            scope = {name: answer.get(name) is True for name in ("per_tenant", "per_lock_key")}
+            return RateLimited(answer["rate_limited"], reason, **scope)
     return Snooze(LATER_SECONDS, reason)
 
 

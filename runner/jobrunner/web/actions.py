@@ -144,7 +144,7 @@ def _perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
         jobs = sum(len(login.act(recover_runner(runner.runner_id, crashed=True))) for runner in runners)
         return f"{plural(jobs, 'job')} recovered."
     if verb == "end-cool-down":
-        return _end_cool_down(login, fields["cool_down"], fields["tenant"])
+        return _end_cool_down(login, fields["cool_down"], fields["tenant"], fields.get("cooling_key"))
     if verb == "enable-endpoint":
         enabling = webhooks.enable_endpoint(UUID(fields["endpoint"]), fields.get("reason") or None)
         return webhooks.describe_enabling(login.act(enabling))
@@ -281,10 +281,14 @@ def _send_signal(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     return f"Signal {key} was sent." if is_first else f"Signal {key} had been sent already, and keeps its first value."
 
 
-def _end_cool_down(login: Login, name: str, tenant: str) -> str:
+def _end_cool_down(login: Login, name: str, tenant: str, lock_key: str | None) -> str:
     """`tenant` is an ID, "none" for the jobs without a tenant, or "all" for the cool-down that covers every tenant."""
     tenant_id = None if tenant in ("all", "none") else UUID(tenant)
-    ended = login.act(cool_downs.end_cool_down(name, tenant_id=tenant_id, per_tenant=tenant != "all"))
+    if lock_key:
+        ended = login.act(cool_downs.end_lock_key_cool_down(name, lock_key, tenant_id=tenant_id or UUID(int=0)))
+        name = f"the lock key {lock_key} in {name}"
+    else:
+        ended = login.act(cool_downs.end_cool_down(name, tenant_id=tenant_id, per_tenant=tenant != "all"))
     return f"The cool-down of {name} was ended." if ended else f"The cool-down of {name} was already over."
 
 

@@ -42,7 +42,18 @@ ROUTINE_REASONS: Final = (
     "behind others",
     "next in line",
 )  # nothing to do with a kind
-TARGET_KEYS: Final = ("job_id", "limit_name", "cool_down", "schedule", "runner", "all", "endpoint", "event", "signal")
+TARGET_KEYS: Final = (
+    "job_id",
+    "limit_name",
+    "cool_down",
+    "cooling_key",
+    "schedule",
+    "runner",
+    "all",
+    "endpoint",
+    "event",
+    "signal",
+)
 
 Fields = Mapping[str, Any]
 Page = tuple[str, dict[str, Any]]
@@ -180,7 +191,7 @@ def kind(login: Login, fields: Fields) -> Page:
     return "kind.html", {
         "kind": settings[0],
         "is_fair": settings[0].fair or any(limit and limit.max_rate_per_tenant for limit in (settings[0], shared)),
-        "cool_downs": login.ask(list_cool_downs([name], limit=KIND_COOL_DOWNS)),
+        **_cool_downs_of(login, name, fields),
         "backlog": backlog,
         "stats": stats,
         "charts": charts(stats),
@@ -198,7 +209,7 @@ def shared_limit(login: Login, fields: Fields) -> Page:
         raise Missing(f"There is no shared limit named {name}.")
     return "limit.html", {
         "limit": limit,
-        "cool_downs": login.ask(list_cool_downs([name], limit=KIND_COOL_DOWNS)),
+        **_cool_downs_of(login, name, fields),
         "tenants": login.ask_seldom(limits.tenant_limits(name)),
         "rows": TENANT_ROWS,
     }
@@ -293,6 +304,12 @@ def act(login: Login, fields: Fields) -> Page:
         "not_allowed": actions.not_allowed(login),
         "back": local_path(fields.get("back")),
     }
+
+
+def _cool_downs_of(login: Login, name: str, fields: Fields) -> dict[str, Any]:
+    """Return the cool-downs of a kind or shared limit, or those that a search for a lock key finds."""
+    text = fields.get("cooling_key", "")
+    return {"cool_downs": login.ask(list_cool_downs([name], search=text, limit=KIND_COOL_DOWNS)), "key_search": text}
 
 
 def _tenant_details(login: Login, tenant_id: UUID, jobs: list[Any]) -> dict[str, Any]:

@@ -126,6 +126,7 @@ class Reporter(Totals):
         """Report a job that has started a cool-down, as mdm.start_cool_down describes it."""
         seconds = round(cool_down["ends_in"], 3)
         scope = {"limit": cool_down["limit_name"], "per_tenant": cool_down["per_tenant"]}
+        scope["lock_key"] = cool_down.get("lock_key")
         job_event(logging.WARNING, "cool_down_started", row, **scope, seconds=seconds, reason=reason)
         self.note_released(row, reason, seconds)
 

@@ -107,6 +107,13 @@ def cool_down(conn: Connection, claimed: Row, **parameters: Any) -> Row:
     return row["start_cool_down"]
 
 
+def cool_down_key(conn: Connection, claimed: Row, **parameters: Any) -> Row:
+    """Like `cool_down`, for the job's lock key."""
+    [row] = call(conn, "start_lock_key_cool_down", job_id=claimed["id"], lease_no=claimed["lease_no"], **parameters)
+    started: Row = row["start_lock_key_cool_down"]
+    return started
+
+
 def recover(conn: Connection, **parameters: Any) -> dict[int, str]:
     """Recover stale jobs: id -> outcome."""
     return {row["job_id"]: row["outcome"] for row in call(conn, "recover_stale_jobs", **parameters)}

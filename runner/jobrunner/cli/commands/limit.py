@@ -34,6 +34,8 @@ def limit(
     max_running_per_lock_key: Annotated[
         str | None, typer.Option(help='Jobs at once with the same lock key. "none" restores the default of 1.')
     ] = None,
+    max_rate_per_lock_key: Annotated[str | None, typer.Option(help="The rate for each lock key.")] = None,
+    burst_per_lock_key: Annotated[str | None, typer.Option(help="The burst for each lock key.")] = None,
     shared_limit: Annotated[str | None, typer.Option(help="Let the kind join this shared limit.")] = None,
     create: Annotated[bool, typer.Option("--create", help="Create this shared limit if it is missing.")] = False,
     drop: Annotated[bool, typer.Option("--drop", help="Delete this shared limit, which must have no kinds.")] = False,
@@ -50,6 +52,8 @@ def limit(
         "burst": burst,
         "burst_per_tenant": burst_per_tenant,
         "max_running_per_lock_key": max_running_per_lock_key,
+        "max_rate_per_lock_key": max_rate_per_lock_key,
+        "burst_per_lock_key": burst_per_lock_key,
         "shared_limit": shared_limit,
     }
     changes = {name: text for name, text in options.items() if text is not None}
@@ -106,8 +110,6 @@ def _show_limits(session: Session, name: str, tenants: Sequence[UUID], *, as_jso
         show((*HEAD, "kinds"), rows, as_json=as_json)
         return
     rows = _rows(session, stored, tenants, "kind")
-    if stored.max_running_per_lock_key:
-        rows.append(("each lock key", None, stored.max_running_per_lock_key, None, None))
     if stored.shared_limit:
         shared = session.run(limits.limits_of(stored.shared_limit))
         rows += _rows(session, shared, tenants, f"shared limit {shared.name}", f" of {shared.name}")
@@ -115,6 +117,7 @@ def _show_limits(session: Session, name: str, tenants: Sequence[UUID], *, as_jso
 
 
 def _rows(session: Session, stored: Any, tenants: Sequence[UUID], scope: str, of: str = "") -> list[tuple[Any, ...]]:
+    per_key = (stored.max_running_per_lock_key, stored.max_rate_per_lock_key, stored.burst_per_lock_key)
     return [
         (scope, None, stored.max_running, stored.max_rate, stored.burst),
         (f"each tenant{of}", None, stored.max_running_per_tenant, stored.max_rate_per_tenant, stored.burst_per_tenant),
@@ -123,6 +126,7 @@ def _rows(session: Session, stored: Any, tenants: Sequence[UUID], scope: str, of
             for own in session.run(limits.tenant_limits(stored.name))
             if not tenants or own.tenant_id in tenants
         ),
+        *([(f"each lock key{of}", None, *per_key)] if any(per_key) else []),
     ]
 
 

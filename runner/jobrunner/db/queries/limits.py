@@ -22,6 +22,8 @@ LIMITS: Final = (
     "max_running_per_tenant",
     "max_rate_per_tenant",
     "burst_per_tenant",
+    "max_rate_per_lock_key",
+    "burst_per_lock_key",
 )
 KIND_LIMITS: Final = (*LIMITS, "max_running_per_lock_key", "shared_limit")
 TENANT_LIMITS: Final = ("max_running", "max_rate", "burst")
@@ -32,12 +34,14 @@ def limits_of(name: str) -> Call[Any]:
     """Return the KIND_LIMITS of a kind or shared limit, with `is_shared` and `job_kinds`, or None if there is none."""
     sql = """select job_kind as name, false as is_shared, array[job_kind] as job_kinds, shared_limit,
                nullif(max_running_per_lock_key, 1) as max_running_per_lock_key,
-               max_running, max_rate, kind_burst as burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
+               max_running, max_rate, kind_burst as burst, max_running_per_tenant, max_rate_per_tenant,
+               burst_per_tenant, max_rate_per_lock_key, burst_per_lock_key
              from mdm.v_job_kind
              where job_kind = %(name)s
              union all
              select name, true, job_kinds, null, null,
-               max_running, max_rate, burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
+               max_running, max_rate, burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant,
+               max_rate_per_lock_key, burst_per_lock_key
              from mdm.v_job_shared_limit
              where name = %(name)s"""
     return Call(sql, lambda rows: rows[0] if rows else None, {"name": name}, named=True)
@@ -46,7 +50,8 @@ def limits_of(name: str) -> Call[Any]:
 def shared_limits() -> Call[list[Any]]:
     """Return the shared limits, with their LIMITS and `job_kinds`."""
     sql = """select name, job_kinds,
-               max_running, max_rate, burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant
+               max_running, max_rate, burst, max_running_per_tenant, max_rate_per_tenant, burst_per_tenant,
+               max_rate_per_lock_key, burst_per_lock_key
              from mdm.v_job_shared_limit"""
     return Call(sql, list, named=True)
 

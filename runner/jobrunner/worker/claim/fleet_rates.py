@@ -1,4 +1,4 @@
-"""Tracks the rates that the database enforces across all runners: `max_rate` and `max_rate_per_tenant`.
+"""Tracks the rates that the database enforces across all runners: `max_rate`, and those per tenant and lock key.
 
 No notification is sent when a token becomes available, so each claim reports when to claim again. It also reports how
 soon its jobs must start. A job that started later could run together with the jobs of later tokens and exceed the rate,
