@@ -80,7 +80,6 @@ returns setof mdm._limit
 language plpgsql
 stable
 parallel safe
-rows 1
 set enable_seqscan = off
 set enable_sort = off
 set enable_bitmapscan = off

@@ -82,15 +82,15 @@ def timed(job: Job, ctx: Context) -> None:
 
 
 def provider(job: Job, ctx: Context) -> None:
-    """Note the tenant, start and end of a call. The first call is refused if the payload has a delay."""
+    """Note the tenant, shop, start and end of a call. The first call is refused if the payload has a delay."""
     began = time()
     sleep(0.05)
     with (MARKS / "calls").open("a") as file:
-        file.write(f"{job.tenant_id} {began} {time()}\n")
+        file.write(f"{job.tenant_id} {job.payload.get('shop', '-')} {began} {time()}\n")
     seen = MARKS / f"refused-{job.id}"
     if "retry_after" in job.payload and not seen.exists():
         seen.touch()
-        raise RateLimited(job.payload["retry_after"], per_tenant=job.payload["per_tenant"])
+        raise RateLimited(job.payload["retry_after"], **job.payload["scope"])
 
 
 def result(job: Job, ctx: Context) -> int:

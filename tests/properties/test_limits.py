@@ -39,7 +39,7 @@ from factories.limits import BLOCKER, pass_time
 
 KINDS = ("limited", "limited_too")
 LIMITS = ("max_running", "max_running_per_tenant")
-RATES = ("max_rate", "max_rate_per_tenant")
+RATES = ("max_rate", "max_rate_per_tenant", "max_rate_per_lock_key")
 TENANTS = ("00000000-0000-0000-0000-00000000000a", None)
 # The jobs that may start on their lock keys: none of those that would then run allows fewer.
 FIRST = f"""
@@ -181,10 +181,13 @@ class Limited(RuleBasedStateMachine):
 
     def take_tokens(self, claimed: list[Row]) -> None:
         for row in claimed:
-            for setting, tenant in zip(RATES, (None, row["tenant_id"]), strict=True):
+            owners = dict(zip(RATES, (None, row["tenant_id"], (row["tenant_id"], row["lock_key"])), strict=True))
+            if row["lock_key"] is None:
+                del owners["max_rate_per_lock_key"]
+            for setting, owner in owners.items():
                 if (row["job_kind"], setting) in self.rates:
-                    assert (row["job_kind"], setting, tenant) not in self.used
-                    self.used.add((row["job_kind"], setting, tenant))
+                    assert (row["job_kind"], setting, owner) not in self.used
+                    self.used.add((row["job_kind"], setting, owner))
 
     def claim_next_hour(self) -> list[Row]:
         self.pass_an_hour()

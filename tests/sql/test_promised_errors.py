@@ -91,6 +91,7 @@ CASES = {
     "renew_tokens": {"MJ001": LOST},
     "yield_job": {"MJ001": LOST},
     "start_cool_down": {"MJ001": LOST},
+    "start_lock_key_cool_down": {"MJ001": LOST},
     "get_step": {"MJ001": f"{LOST}, 'a'"},
     "forget_steps": {"MJ001": f"{LOST}, array['a']"},
     "save_step": {"MJ001": f"{LOST}, 'a', '1'", "MJ005": f"{LEASE}, '', '1'"},
@@ -147,6 +148,11 @@ CASES = {
     "describe_handler": {"MJ007": (BIND, "'plain', 'mail', null")},
     "pause_kind": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain'")},
     "end_cool_down": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain', '{other}'")},
+    "end_lock_key_cool_down": {
+        "MJ003": "'unknown', 'k'",
+        "MJ005": "'plain', ''",
+        "MJ007": (BIND, "'plain', 'k', '{other}'"),
+    },
     "resume_kind": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain'")},
     "set_retention": {"MJ005": "'unknown', '1 day'", "MJ007": (BIND, "'aa_audit_log', '1 year'")},
     "set_tenant_limit": {

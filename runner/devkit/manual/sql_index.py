@@ -22,7 +22,8 @@ ENGINE: Final = {
     ),
     "Write a worker": (
         "claim_job finish_job fail_job heartbeat release_job extend_jobs check_lease lease_state announce_runner "
-        "heartbeat_step yield_job find_jobs_to_yield start_cool_down find_cooling_jobs renew_tokens"
+        "heartbeat_step yield_job find_jobs_to_yield start_cool_down start_lock_key_cool_down find_cooling_jobs "
+        "renew_tokens"
     ),
     "Report many jobs at once": (
         "finish_jobs finish_jobs_atomically end_job_writes fail_jobs release_jobs release_unstarted_jobs"
@@ -37,7 +38,8 @@ ENGINE: Final = {
     ),
     "Configure kinds and limits": (
         "set_job_kind pause_kind resume_kind set_tenant_limit set_default_rate_limits declare_job_kind "
-        "register_job_kind set_shared_limit declare_shared_limit drop_shared_limit end_cool_down"
+        "register_job_kind set_shared_limit declare_shared_limit drop_shared_limit end_cool_down "
+        "end_lock_key_cool_down"
     ),
     "Schedule jobs": "set_schedule alter_schedule pause_schedule resume_schedule run_schedule drop_schedule next_time",
     "Create tenants and schedules in an application": (

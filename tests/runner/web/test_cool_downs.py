@@ -12,7 +12,8 @@ import pytest
 
 from browser import ADMIN, MONITOR, Browser
 from factories.dashboard import bind
-from factories.jobs import claim_one, cool_down, enqueue, make_tenant, value
+from factories.jobs import claim, claim_one, cool_down, cool_down_key, enqueue, make_tenant, value
+from factories.limits import share_limit
 from incli import run
 
 REASON = "429 <b>slow down</b>"
@@ -78,3 +79,46 @@ def test_command_lists_and_ends_cool_downs(guarded, conn, acme):
     assert command("cool-downs") == "there are no cool-downs\n"
     assert run(guarded.dsn(), "cool-downs", "--end")[0] == 2
     assert "unknown job kind or shared limit" in run(guarded.dsn(), "cool-downs", "typo", "--end")[2]
+
+
+ODD_KEY = " <b>shop</b> 7 & co"
+
+
+@pytest.fixture
+def keys(conn):
+    """Cools down more keys than a page shows. The odd one ends first, and another tenant has it too."""
+    share_limit(conn, "api", "sync", max_rate_per_lock_key="2/s", burst_per_lock_key=40)
+    for key, tenant in [(ODD_KEY, None), (ODD_KEY, make_tenant(conn, "acme")), *((f"k{n}", None) for n in range(60))]:
+        enqueue(conn, "sync", lock_key=key, tenant_id=tenant)
+    for claimed in claim(conn, "sync", limit=99):
+        cool_down_key(conn, claimed, delay=timedelta(hours=1))
+
+
+@pytest.mark.parametrize("path", ["/kinds/sync", "/limits/api"])
+def test_dashboard_finds_one_key_among_many_and_ends_its_cool_down(dashboard, conn, keys, path):
+    browser = Browser(dashboard).log_in(ADMIN)
+    assert "12 more cool-downs" in browser.text(path)
+    assert "No such lock key" in browser.text(f"{path}?cooling_key=%25")
+    found = f"{path}?cooling_key=7+%26"
+    assert html.escape(ODD_KEY) in browser.get(found).text
+    for query, expected in zip(buttons(browser, found), (61, 60), strict=True):
+        assert f'name="cooling_key" value="{html.escape(ODD_KEY)}"' in browser.get(f"/act/end-cool-down?{query}").text
+        assert browser.post("/act/end-cool-down", **dict(parse_qsl(query))).status_code == 303
+        assert left(conn) == expected
+
+
+def test_commands_set_a_keys_rate_and_end_its_cool_down(guarded, conn, keys):
+    def command(*arguments):
+        code, out, log = run(guarded.dsn(), *arguments)
+        assert code == 0, log
+        return " ".join(out.split())
+
+    shown = command("limit", "sync", "--max-rate-per-lock-key", "1/s", "--burst-per-lock-key", "3")
+    assert "each lock key - - 1/s 3" in shown
+    assert "each lock key of api - - 2/s 40" in shown
+    assert "limit tenant lock key started" in command("cool-downs", "--lock-key", "k7")
+    assert len(json.loads(command("cool-downs", "--lock-key", ODD_KEY, "--json"))) == 2
+    assert command("cool-downs", "api", "--end", "--lock-key", ODD_KEY, "--tenant", "acme") == "cool-downs ended: 1"
+    assert command("cool-downs", "sync", "--end", "--lock-key", "k7") == "cool-downs ended: 1"
+    assert command("cool-downs", "--lock-key", "k7") == "no cool-down covers the lock key k7"
+    assert left(conn) == 60

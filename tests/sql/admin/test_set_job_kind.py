@@ -65,6 +65,8 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
         "has_cool_downs": False,
         "max_running_per_lock_key": 1,
         "key_limit_lowered_at": None,
+        "max_rate_per_lock_key": None,
+        "burst_per_lock_key": None,
     }
 
 
@@ -205,7 +207,11 @@ def test_value_out_of_range_is_refused_with_its_own_rule(conn: Connection) -> No
         make_kind(conn, "reindex", base_delay="0s")
     query = """select conname from pg_constraint
                where conrelid = 'mdm.aa_job_kind'::regclass and contype = 'c' and mdm._setting_rule(conname) is null"""
-    parsed_first = {"aa_job_kind_max_rate_check", "aa_job_kind_max_rate_per_tenant_check"}
+    parsed_first = {
+        "aa_job_kind_max_rate_per_lock_key_check",
+        "aa_job_kind_max_rate_check",
+        "aa_job_kind_max_rate_per_tenant_check",
+    }
     assert {row["conname"] for row in rows(conn, query)} == parsed_first
 
 

@@ -7,6 +7,7 @@ from jobrunner.settings import LimitSettings
 
 ALL = {"max_running": 9, "max_rate": "9/s", "burst": 3}
 ALL |= {"max_running_per_tenant": 2, "max_rate_per_tenant": "2/s", "burst_per_tenant": 40}
+ALL |= {"max_rate_per_lock_key": "1/s", "burst_per_lock_key": 5}
 
 
 def set_limit(conn, name="api", **settings):

@@ -19,10 +19,12 @@ from factories.jobs import (
     claim,
     claim_one,
     cool_down,
+    cool_down_key,
     enqueue,
     fail,
     finish,
     ids,
+    job,
     make_job,
     make_kind,
     recover,
@@ -324,6 +326,7 @@ def shared(conn: Connection) -> Iterator[Step]:
     yield "end_cool_down", set(), lambda by: call(by, "end_cool_down", name="planned_api")
     conn.execute("delete from mdm.aa_job where job_kind = any (%s)", ([one, other],))
     share_limit(conn, "planned_api", max_running_per_tenant=None)
+    yield from key_rate(conn, one)
     for kind in (one, other):
         make_kind(conn, kind, shared_limit=None)
     for table in ("cool_down", "bucket", "member_turn", "wake_up"):
@@ -538,3 +541,19 @@ def repeated_refusal(conn: Connection) -> Iterator[Step]:
     finish(conn, claim_one(conn, kind))
     yield "claim, after standing aside", {CLAIM, DONE, PKEY, WAITING}, lambda by: claim(by, kind)
     conn.execute("delete from mdm.aa_job where job_kind = %s", [kind])
+
+
+def key_rate(conn: Connection, kind: str) -> Iterator[Step]:
+    """The kind is a member of planned_api."""
+    of_keys = {CLAIM, PKEY, WAITING, LOCK_KEY, KEY_ORDER}
+    share_limit(conn, "planned_api", max_rate_per_lock_key="1/h")
+    first, *_ = (enqueue(conn, kind, lock_key="planned shop") for _ in range(3))
+    yield "claim, key's rate", of_keys, lambda by: claim(by, kind, limit=5)
+    conn.execute("delete from mdm.aa_job_wake_up")
+    finish(conn, job(conn, first))
+    conn.execute("update mdm.aa_job_bucket set tokens = 1, tokens_at = now(), wake_at = now()")
+    yield "claim, key's timer", of_keys, lambda by: claim(by, kind, limit=5)
+    refused = job(conn, first + 1)
+    yield "start_lock_key_cool_down", of_keys - {CLAIM}, lambda by: cool_down_key(by, refused)
+    conn.execute("delete from mdm.aa_job where job_kind = %s", [kind])
+    share_limit(conn, "planned_api", max_rate_per_lock_key=None)
