@@ -12,10 +12,10 @@ jobs = Jobs()
 
 
 def call_provider(t: float = 0, seconds: float = 0, refusal: str = "") -> None:
-    """Record the start. The provider then takes `seconds` to answer, or refuses the "kind" or the "tenant"."""
+    """Record the start. The provider then takes `seconds` to answer, or refuses the "kind", "tenant" or "key"."""
     record(t)
     if refusal:
-        raise RateLimited(3600, per_tenant=refusal == "tenant")
+        raise RateLimited(3600, per_tenant=refusal == "tenant", per_lock_key=refusal == "key")
     if seconds:
         sleep(seconds)
 

@@ -1,4 +1,4 @@
-"""Shared limits, several jobs per lock key and cool-downs, by the handlers' clocks."""
+"""Shared limits, the limits of lock keys, and cool-downs, by the handlers' clocks."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from random import Random
-from time import sleep, time
+from time import perf_counter, sleep, time
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -23,6 +23,14 @@ UNPARKED: Final = (
     "select count(*) from mdm.aa_job where status = 'pending' and due_at is null and tenant_id is not null"
 )
 COOL_DOWNS: Final = "select count(*) from mdm.aa_job_cool_down"
+KEY_RATE: Final = 2  # a second, which is also the default burst
+RATED_KEYS: Final = {"shared": {"max_rate_per_lock_key": f"{KEY_RATE}/s"}, "own": {"max_running_per_lock_key": 10}}
+CLAIM: Final = "select array_agg(id), array_agg(lease_no) from mdm.claim_job('bench', '{a}', null, %s, '{}')"
+END_TEN_TIMERS: Final = """
+    update mdm.aa_job_bucket
+    set tokens = 1, tokens_at = now(), wake_at = now()
+    where name in (select name from mdm.aa_job_bucket where wake_at > now() order by md5(name) limit 10)
+"""
 
 
 class BusyCase(NamedTuple):
@@ -45,7 +53,7 @@ BUSY_CASES: Final = (
 
 
 def limits(bench: Bench) -> None:
-    """A provider's window, members on separate runners, many tenants, a lock key for three, and cool-downs."""
+    """A provider's window, members on separate runners, many tenants, a lock key for three, cool-downs, keys' rates."""
     parts = [part for part in PARTS if part in bench.options.workloads] or PARTS
     for part in parts:
         PARTS[part](bench)
@@ -181,6 +189,81 @@ def _neighbour(bench: Bench) -> None:
     bench.times("limits", f"a tenant beside {backlog:,} jobs that cool down, enqueue to start", waits, 50, 100)
 
 
+def _key_rates(bench: Bench) -> None:
+    """Four keys of one tenant have backlogs. After a while, the provider refuses the first for an hour."""
+    keys, seconds = 4, 2 if bench.quick else 15
+    with _database(bench, **RATED_KEYS) as (dsn, conn):
+        _enqueue(conn, (_job(MEMBERS[n % 3], lock_key=f"shop {t}", t=t) for n in range(200) for t in range(keys)))
+        with _runners(bench, dsn, FOUR_RUNNERS):
+            together_period = _watch(bench, seconds)[:2]
+            _enqueue(conn, [{**_job("a", lock_key="shop 0", t=0, refusal="key"), "priority": 0}], settles=False)
+            wait_until(lambda: number_of(conn, COOL_DOWNS) > 0, 60, "the cool-down")
+            cooling_period = _watch(bench, seconds, warm_up_seconds=0)[:2]
+    starts = [sorted(at for t, at in bench.starts() if t == key) for key in range(keys)]
+
+    def rate(of_keys: Sequence[Sequence[float]], began: float, ended: float) -> float:
+        return sum(began <= at < ended for own in of_keys for at in own) / (ended - began)
+
+    burst = max(
+        last - first + 1 - KEY_RATE * (own[last] - own[first])
+        for own in starts
+        for last in range(len(own))
+        for first in range(last + 1)
+    )
+    what = f"four keys at {KEY_RATE}/s"
+    bench.report("limits", what, rate(starts, *together_period), "jobs/s", keys * KEY_RATE, "the limit")
+    bench.report("limits", f"{what}: the largest burst of a key", burst, "jobs", KEY_RATE, "the limit")
+    others = rate(starts[1:], *cooling_period)
+    bench.report("limits", f"{what}: three while one cools down", others, "jobs/s", 3 * KEY_RATE, "the limit")
+
+
+def _quiet_key(bench: Bench) -> None:
+    """The quiet keys' jobs arrive from the moment when the backlog has committed, so while it is being parked."""
+    backlog, others = (2_000, 10) if bench.quick else (20_000, 100)
+    with _database(bench, **RATED_KEYS) as (dsn, conn), _runners(bench, dsn, FOUR_RUNNERS):
+        _enqueue(conn, (_job("a", lock_key="busy") for _ in range(backlog)), settles=False)
+        for number in range(others):
+            _enqueue(conn, [_job("a", lock_key=f"quiet {number}", t=time())], settles=False)
+            sleep(0.05)
+        wait_until(lambda: sum(asked > 0 for asked, _ in bench.starts()) >= others, 60, "the last start")
+    waits = [at - asked for asked, at in bench.starts() if asked]
+    bench.times("limits", f"a quiet key beside {backlog:,} jobs on another, enqueue to start", waits, 50, 100)
+
+
+def _many_keys(bench: Bench) -> None:
+    """Every key has a job that waits for a token. Each measured claim finds the tokens of ten keys."""
+    few, many = 200, 400 if bench.quick else 10_000
+
+    def run_batch(conn: Connection, size: int) -> float | None:
+        began = perf_counter()
+        [(job_ids, lease_nos)] = conn.execute(CLAIM, (size,))
+        took = perf_counter() - began
+        if job_ids is None:
+            return None
+        conn.execute("select mdm.finish_jobs(%s, %s)", (job_ids, lease_nos))
+        return took
+
+    def measure(keys: int) -> list[float]:
+        with _database(bench, shared={"max_rate_per_lock_key": "1/h"}) as (_, conn):
+            _enqueue(conn, (_job("a", lock_key=f"shop {key}") for key in range(keys) for _ in range(2)))
+            while run_batch(conn, 500) or number_of(conn, UNPARKED):
+                pass
+            conn.execute("delete from mdm.aa_job_wake_up")
+            settle(conn)
+            times = []
+            for _ in range(few // 10):
+                conn.execute(END_TEN_TIMERS)
+                took = run_batch(conn, 10)
+                if took is None:
+                    raise SystemExit("bench: a claim found no job although ten keys had a token")
+                times.append(1000 * took)
+        return times
+
+    results = bench.alternate({keys: partial(measure, keys) for keys in (few, many)})
+    of_few, of_many = ([took for run in runs for took in run] for runs in results.values())
+    bench.report("limits", f"a claim of ten among {many:,} keys that wait", of_many, "ms", of_few, f"{few} keys")
+
+
 def _watch(bench: Bench, seconds: float, warm_up_seconds: float = 1) -> tuple[float, float, float]:
     """Let the runners work. Return the start and end of the period after the first burst, and its CPU seconds."""
     wait_until(lambda: bench.started() > 0, 60, "the start of the first job")
@@ -233,4 +316,7 @@ PARTS: Final = {
     "lock-key": _lock_key,
     "last-start": _last_start,
     "neighbour": _neighbour,
+    "key-rates": _key_rates,
+    "quiet-key": _quiet_key,
+    "many-keys": _many_keys,
 }
