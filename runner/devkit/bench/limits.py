@@ -24,7 +24,8 @@ UNPARKED: Final = (
 )
 COOL_DOWNS: Final = "select count(*) from mdm.aa_job_cool_down"
 KEY_RATE: Final = 2  # a second, which is also the default burst
-RATED_KEYS: Final = {"shared": {"max_rate_per_lock_key": f"{KEY_RATE}/s"}, "own": {"max_running_per_lock_key": 10}}
+RATE_PER_KEY: Final = {"max_rate_per_lock_key": f"{KEY_RATE}/s"}
+TEN_PER_KEY: Final = {"max_running_per_lock_key": 10}
 CLAIM: Final = "select array_agg(id), array_agg(lease_no) from mdm.claim_job('bench', '{a}', null, %s, '{}')"
 END_TEN_TIMERS: Final = """
     update mdm.aa_job_bucket
@@ -192,7 +193,7 @@ def _neighbour(bench: Bench) -> None:
 def _key_rates(bench: Bench) -> None:
     """Four keys of one tenant have backlogs. After a while, the provider refuses the first for an hour."""
     keys, seconds = 4, 2 if bench.quick else 15
-    with _database(bench, **RATED_KEYS) as (dsn, conn):
+    with _database(bench, RATE_PER_KEY, TEN_PER_KEY) as (dsn, conn):
         _enqueue(conn, (_job(MEMBERS[n % 3], lock_key=f"shop {t}", t=t) for n in range(200) for t in range(keys)))
         with _runners(bench, dsn, FOUR_RUNNERS):
             together_period = _watch(bench, seconds)[:2]
@@ -220,7 +221,7 @@ def _key_rates(bench: Bench) -> None:
 def _quiet_key(bench: Bench) -> None:
     """The quiet keys' jobs arrive from the moment when the backlog has committed, so while it is being parked."""
     backlog, others = (2_000, 10) if bench.quick else (20_000, 100)
-    with _database(bench, **RATED_KEYS) as (dsn, conn), _runners(bench, dsn, FOUR_RUNNERS):
+    with _database(bench, RATE_PER_KEY, TEN_PER_KEY) as (dsn, conn), _runners(bench, dsn, FOUR_RUNNERS):
         _enqueue(conn, (_job("a", lock_key="busy") for _ in range(backlog)), settles=False)
         for number in range(others):
             _enqueue(conn, [_job("a", lock_key=f"quiet {number}", t=time())], settles=False)

@@ -80,7 +80,13 @@ def test_every_setting_can_be_removed(conn: Connection) -> None:
     declare(conn)
     defaults = stored(conn, *names)
     special = {"jitter": 0, "audit_level": "exceptions", "redact": ["pin"], "fair": True, "tenant_required": True}
-    special |= {"max_rate": "7/s", "max_rate_per_tenant": "7/m", "strict_order": True, "on_death": "other"}
+    special |= {
+        "max_rate": "7/s",
+        "max_rate_per_tenant": "7/m",
+        "max_rate_per_lock_key": "7/m",
+        "strict_order": True,
+        "on_death": "other",
+    }
     special |= {"react_to_cancel": True}
     call(conn, "set_shared_limit", name="api")
     special |= {"shared_limit": "api"}
