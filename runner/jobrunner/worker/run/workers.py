@@ -102,11 +102,6 @@ class Workers:
         return self._capacity - len(self._busy) - len(self._waiting) - self._committer.backlog
 
     @property
-    def has_backlog(self) -> bool:
-        """Whether every worker has its next job waiting."""
-        return len(self._waiting) >= self._config.concurrency
-
-    @property
     def demand(self) -> int:
         """The number of jobs and bulk calls that have a worker or wait for one."""
         with self._lock:
