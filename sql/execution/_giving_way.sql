@@ -102,11 +102,12 @@ begin
     select
     from mdm._limits_of_one(p_job) l
     where case l.scope
-      -- The members of a shared limit draw for their tenant's slot.
-      when 'tenant' then exists (
-        select
-        from unnest(array_remove(l.job_kinds, p_job.job_kind)) m (job_kind)
-        where mdm._first_follower_at(p_job, m.job_kind, l.scope) is not null)
+      -- The job may lack a token of its lock key, or the members of a shared limit draw for their tenant's slot.
+      when 'tenant' then exists (select from mdm._rates_of_job(p_job.id) r where r.scope = 'key')
+        or exists (
+          select
+          from unnest(array_remove(l.job_kinds, p_job.job_kind)) m (job_kind)
+          where mdm._first_follower_at(p_job, m.job_kind, l.scope) is not null)
       -- Tenants take turns, the job may lack a token that others do not need, or a runner would take only the others.
       else exists (select from mdm.aa_job_kind k where k.job_kind = any (l.job_kinds) and mdm._is_fair(k))
         or exists (select from mdm._rates_of_job(p_job.id) r where r.scope <> 'kind' or not l.job_kinds <@ r.job_kinds)

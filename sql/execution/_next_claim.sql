@@ -24,6 +24,7 @@ comment on function mdm._jobs_to_be_parked(bigint[], text[]) is
 -- Reads the front of each lane, and moves on to a kind's next priority while all those jobs are blocked. The last job
 -- of a full sample never counts as blocked. It stands for the jobs behind it, so the worker makes a claim, which parks
 -- the blocked ones. In a fair lane, one tenant's backlog must not hide the others, so their first jobs are added.
+-- If that reaches all tenants, no job has to stand for others.
 create or replace function mdm._sample_due_jobs(
   p_kinds text[],
   p_tenant_ids uuid[],
@@ -39,6 +40,8 @@ declare
   v_lanes mdm._claim_lane[] := mdm._due_lanes(p_kinds, p_tenant_ids, c_now);
   v_lane mdm._claim_lane;
   v_ids bigint[];
+  v_stand_in_id bigint;
+  v_next record;
   v_blocked_ids bigint[];
 begin
   o_ids := array[]::bigint[];
@@ -51,18 +54,22 @@ begin
       select j.id
       from mdm._jobs_of_lane(v_lane.job_kind, v_lane.tenant_id, v_lane.priority, v_lane.times) j
       limit c_sample);
-    if cardinality(v_ids) = c_sample and v_lane.is_fair and v_lane.tenant_id is null then
+    v_stand_in_id := v_ids[c_sample];
+    if v_stand_in_id is not null and v_lane.is_fair and v_lane.tenant_id is null then
+      v_next := mdm._next_turns(v_lane, mdm._first_turn(), c_sample, p_has_early_jobs => false);
+      if v_next.o_saw_all and cardinality(v_next.o_turns) < c_sample then
+        v_stand_in_id := null;
+      end if;
       v_ids := v_ids || array(
         select j.id
-        from mdm._next_turns(v_lane, mdm._first_turn(), c_sample, p_has_early_jobs => false) n
-        cross join lateral unnest(n.o_turns, n.o_sinces) t (turn, since)
+        from unnest(v_next.o_turns, v_next.o_sinces) t (turn, since)
         cross join lateral (
           select a.id
           from mdm._jobs_of_lane(v_lane.job_kind, t.turn, v_lane.priority, v_lane.times * mdm._times_since(t.since)) a
           limit 1) j
         where j.id <> all (v_ids));
     end if;
-    v_blocked_ids := array_remove(mdm._jobs_to_be_parked(v_ids, p_kinds), v_ids[c_sample]);
+    v_blocked_ids := array_remove(mdm._jobs_to_be_parked(v_ids, p_kinds), v_stand_in_id);
     o_ids := o_ids || v_ids;
     o_blocked_ids := o_blocked_ids || v_blocked_ids;
     if v_ids <@ v_blocked_ids and not v_lane.is_floored then
@@ -126,6 +133,8 @@ begin
       and d.tenant_id is not distinct from p_job.tenant_id
       and (d.lock_key = p_job.lock_key
         or (mdm._lock_name(k) = mdm._lock_name(c_kind) and p_job.limited_by is not null))
+      and not exists (
+        select from jsonb_each_text(mdm._key_tokens(d.job_kind, d.tenant_id, d.lock_key)) t where t.value = '0')
     when d.priority <> p_job.priority then d.priority < p_job.priority
     else d.available_at < c_due_at
       or (mdm._is_fair(k) and mdm._is_fair(c_kind)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from factories.jobs import call, claim, claim_one, enqueue, finish, make_kind, make_tenant
-from factories.limits import pass_time, share_limit
+from factories.jobs import call, claim, claim_one, enqueue, finish, make_kind, make_tenant, status
+from factories.limits import parked, pass_time, share_limit
 
 KINDS = ["long", "other"]
 
@@ -52,6 +52,50 @@ def test_job_does_not_yield_to_one_that_its_limit_holds_back(conn, tenant, limit
     assert found(conn, long) == [long]
 
 
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("rate", ["max_rate_per_tenant", "max_rate_per_lock_key"])
+def test_job_yields_to_a_parked_one_once_its_token_has_arrived(conn, tenant, rate, is_shared):
+    if is_shared:
+        share_limit(conn, "provider", "other", **{rate: "1/h"})
+    else:
+        make_kind(conn, "other", **{rate: "1/h"})
+    long = start(conn)
+    first, second = (enqueue(conn, "other", tenant_id=tenant, lock_key="a", priority=1) for _ in range(2))
+    finish(conn, claim_one(conn, "other"))
+    assert claim(conn, "other") == []
+    assert parked(conn) == [second]
+    assert found(conn, long) == []
+    pass_time(conn, 3601)
+    assert found(conn, long) == [long]
+    assert claim_one(conn, "other")["id"] == second
+    assert status(conn, first) == "done"
+
+
+def test_job_keeps_its_lock_key_from_an_urgent_one_that_has_no_token(conn):
+    make_kind(conn, "other", max_rate_per_lock_key="1/h")
+    enqueue(conn, "other", lock_key="a")
+    finish(conn, claim_one(conn, "other"))
+    long = start(conn, lock_key="a")
+    enqueue(conn, "other", lock_key="a", priority=1)
+    assert found(conn, long) == []
+    pass_time(conn, 3601)
+    assert found(conn, long) == [long]
+
+
+def test_job_does_not_yield_to_the_blocked_backlog_of_another_tenant(conn, tenant):
+    share_limit(conn, "provider", *KINDS, max_running_per_tenant=2)
+    for kind in KINDS:
+        make_kind(conn, kind, fair=True)
+    long = start(conn, tenant_id=make_tenant(conn))
+    for _ in range(2):
+        start(conn, "other", tenant_id=tenant)
+    for _ in range(60):
+        enqueue(conn, "other", tenant_id=tenant)
+    assert found(conn, long) == []
+    enqueue(conn, "other", tenant_id=make_tenant(conn))
+    assert found(conn, long) == [long]
+
+
 def test_jobs_that_wait_for_a_lock_key_neither_count_nor_hide_others(conn):
     long = start(conn)
     start(conn, "other", lock_key="a")
@@ -93,13 +137,13 @@ def test_own_backlog_in_a_fair_kind_hides_no_other_tenant(conn, tenant):
 
 @pytest.mark.parametrize(("per_time", "yields"), [("10/s", True), ("6/m", True), ("5/m", False)])
 @pytest.mark.parametrize("is_shared", [False, True])
-@pytest.mark.parametrize("rate", ["max_rate", "max_rate_per_tenant"])
+@pytest.mark.parametrize("rate", ["max_rate", "max_rate_per_tenant", "max_rate_per_lock_key"])
 def test_job_does_not_yield_under_a_slow_rate(conn, tenant, rate, is_shared, per_time, yields):
     if is_shared:
         share_limit(conn, "provider", "long", **{rate: per_time})
     else:
         make_kind(conn, "long", **{rate: per_time})
-    long = start(conn, tenant_id=tenant)
+    long = start(conn, tenant_id=tenant, lock_key="a" if rate == "max_rate_per_lock_key" else None)
     enqueue(conn, "other")
     assert found(conn, long) == found(conn, long, kinds=None) == [long] * yields
 
@@ -136,3 +180,10 @@ def test_job_keeps_the_only_slot_of_its_tenant_while_another_member_waits_for_it
     assert found(conn, long, kinds=None) == [long]
     enqueue(conn, "other", tenant_id=tenant)
     assert found(conn, long, kinds=None) == []
+
+
+def test_job_keeps_the_only_slot_of_its_tenant_if_its_lock_key_has_a_rate(conn, tenant):
+    make_kind(conn, "long", max_running_per_tenant=1, max_rate_per_lock_key="1/s")
+    with_key = start(conn, tenant_id=tenant, lock_key="a")
+    without_key = start(conn, tenant_id=make_tenant(conn))
+    assert found(conn, with_key, without_key, kinds=None) == [without_key]
