@@ -19,8 +19,9 @@ $$;
 comment on function mdm._is_half_done(bigint) is 'Returns whether a job has ever waited or given way. Private.';
 
 -- A job that is pending because it gave way goes on beside a newer job. Otherwise frequent requests would keep every
--- generation from reaching its end. But only the oldest does so, or half-done generations would pile up.
-create or replace function mdm._resumes_beside_newer(p_job_id bigint)
+-- generation from reaching its end. But only the oldest does so, or half-done generations would pile up. Nor does
+-- it once the newest has overtaken it, by ending or by taking their lock key, because it would overwrite newer work.
+create or replace function mdm._resumes_beside_newer(p_job_id bigint, p_newest_id bigint)
 returns boolean
 language plpgsql
 stable
@@ -31,11 +32,17 @@ as $$
 declare
   v_job record;
 begin
-  select j.status, j.last_error, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no
+  select j.status, j.last_error, j.tenant_id, j.job_kind, j.idempotency_key, j.key_no, j.lock_key
   into v_job
   from mdm.aa_job j
   where j.id = p_job_id;
   if v_job.status <> 'pending' or v_job.last_error is distinct from 'released: ' || mdm._yield_reason() then
+    return false;
+  end if;
+  if (select n.status = 'done' or (n.lock_key = v_job.lock_key and n.claimed_together is not null)
+    from mdm.aa_job n
+    where n.id = p_newest_id)
+  then
     return false;
   end if;
   -- One branch with a tenant and one without, as in _newest_of_key. IS TRUE keeps the planner to the index of keys.
@@ -59,8 +66,9 @@ begin
 end
 $$;
 
-comment on function mdm._resumes_beside_newer(bigint) is
-  'Returns whether a job has just given way, and is the oldest unfinished generation of its key. Private.';
+comment on function mdm._resumes_beside_newer(bigint, bigint) is
+  'Returns whether a job has just given way, is the oldest unfinished generation of its key, and has not been '
+  'overtaken. Private.';
 
 -- Marks jobs done, with an audit row and the note "superseded by <id>", if their key has a newer generation: that job
 -- will do the work, with the newer payload. The caller has locked the rows. One query checks them all, because claims
@@ -103,7 +111,7 @@ begin
     where g.idempotency_key is not null
     order by g.id
   loop
-    continue when mdm._is_workflow(v_job.id) or mdm._resumes_beside_newer(v_job.id);
+    continue when mdm._is_workflow(v_job.id) or mdm._resumes_beside_newer(v_job.id, v_job.newest_id);
     update mdm.aa_job j
     set status = 'done',
       completed_at = clock_timestamp(),

@@ -199,6 +199,31 @@ def test_update_is_not_merged_after_a_later_run_has_stopped(conn, end):
     assert request(conn) != first
 
 
+def test_job_does_not_resume_after_the_newer_one_is_done(conn):
+    first = request(conn)
+    claimed = claim_one(conn)
+    second = request(conn)
+    give_way(conn, claimed)
+    finish(conn, claim_one(conn))
+    assert claim(conn) == []
+    assert job(conn, first)["last_error"] == f"superseded by {second}"
+
+
+@pytest.mark.parametrize("is_urgent", [False, True])
+def test_job_does_not_resume_after_the_newer_one_has_had_their_lock_key(conn, is_urgent):
+    options = {"idempotency_key": "k", "on_conflict": "update", "lock_key": "a"}
+    first = enqueue(conn, **options)
+    claimed = claim_one(conn)
+    second = enqueue(conn, **options, priority=1 if is_urgent else None)
+    give_way(conn, claimed)
+    claimed = claim_one(conn)
+    assert claimed["id"] == (second if is_urgent else first)
+    end = fail if is_urgent else finish
+    end(conn, claimed)
+    assert ids(claim(conn)) == ([] if is_urgent else [second])
+    assert status(conn, first) == "done"
+
+
 def test_job_that_fails_after_resuming_is_superseded(conn):
     first = request(conn)
     give_way(conn, claim_one(conn))
