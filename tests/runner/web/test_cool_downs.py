@@ -122,3 +122,13 @@ def test_commands_set_a_keys_rate_and_end_its_cool_down(guarded, conn, keys):
     assert command("cool-downs", "sync", "--end", "--lock-key", "k7") == "cool-downs ended: 1"
     assert command("cool-downs", "--lock-key", "k7") == "no cool-down covers the lock key k7"
     assert left(conn) == 60
+
+
+def test_ending_a_key_names_only_the_cool_down_of_the_tenant_that_was_asked_for(guarded, conn):
+    enqueue(conn, tenant_id=make_tenant(conn, "acme"))
+    cool_down(conn, claim_one(conn), delay=timedelta(hours=1), per_tenant=True)
+    end = (guarded.dsn(), "cool-downs", "reindex", "--end", "--lock-key", "k")
+    assert run(*end)[1] == "cool-downs ended: 0\n"
+    code, out, log = run(*end, "--tenant", "acme")
+    assert code == 0, log
+    assert out == "cool-downs ended: 0; one for the whole tenant is still in force\n"

@@ -38,8 +38,8 @@ def cool_downs(
         found = session.run(list_cool_downs(names, tenant_id=tenant_id, lock_key=lock_key))
     if end:
         left = "; one for all tenants is still in force" if any(not each.per_tenant for each in found) else ""
-        if found and not left and lock_key is not None:
-            left = "; one for a whole tenant is still in force"
+        if found and not left and lock_key is not None and tenant is not None:
+            left = "; one for the whole tenant is still in force"
         say(f"cool-downs ended: {ended}{left}", {"name": name, "ended": ended}, as_json=as_json)
     elif as_json:
         show_json([{key: value for key, value in each._asdict().items() if key != "total"} for each in found])

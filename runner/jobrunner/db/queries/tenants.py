@@ -47,19 +47,21 @@ def of_endpoint(endpoint_id: UUID) -> Call[list[Any]]:
 def limits(tenant_id: UUID) -> Call[list[Any]]:
     """Return the kinds and shared limits that can hold back a tenant's jobs, those with its own values first."""
     sql = """select n.name, n.is_shared, n.job_kinds, n.state, n.max_running_per_tenant, n.max_rate_per_tenant,
-               n.max_running as total_running, n.max_rate as total_rate, o.max_running, o.rps, o.burst,
+               n.max_running as total_running, n.max_rate as total_rate, n.max_rate_per_lock_key,
+               o.max_running, o.rps, o.burst,
                num_nonnulls(o.tenant_id, n.max_running_per_tenant, n.max_rate_per_tenant) > 0 as is_per_tenant
              from (
                select job_kind as name, false as is_shared, array[job_kind] as job_kinds,
                  case when paused_until > now() then 'paused' when enabled then 'open' else 'disabled' end as state,
-                 max_running, max_rate, max_running_per_tenant, max_rate_per_tenant
+                 max_running, max_rate, max_running_per_tenant, max_rate_per_tenant, max_rate_per_lock_key
                from mdm.v_job_kind
                union all
-               select name, true, job_kinds, 'open', max_running, max_rate, max_running_per_tenant, max_rate_per_tenant
+               select name, true, job_kinds, 'open',
+                 max_running, max_rate, max_running_per_tenant, max_rate_per_tenant, max_rate_per_lock_key
                from mdm.v_job_shared_limit) n
              left join mdm.tenant_limits() o on o.job_kind = n.name and o.tenant_id = %(tenant_id)s
              where num_nonnulls(o.tenant_id, n.max_running_per_tenant, n.max_rate_per_tenant, n.max_running, n.max_rate,
-               nullif(n.state, 'open')) > 0
+               n.max_rate_per_lock_key, nullif(n.state, 'open')) > 0
              order by o.tenant_id is null, n.name"""
     return Call(sql, list, {"tenant_id": tenant_id}, named=True)
 
