@@ -13,12 +13,12 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from devkit import devserver
 from devkit.demo.ports import free_port
-from devkit.devbinaries import own
+from devkit.devbinaries import debian_bin, own
 from devkit.devserver import Server
 from factories.jobs import Connection, enqueue, make_kind, statuses, value
 from runnerkit import eventually, jobrunner
 from servers.certificates import self_signed
-from servers.cluster import crash, end_sessions, running_server
+from servers.cluster import crash, debian_server, end_sessions, missing
 from servers.pgbouncer import pgbouncer
 
 pytestmark = pytest.mark.slow
@@ -96,12 +96,14 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    with running_server() as first:
+    with debian_server() as first:
         certificate, key = self_signed(first.base)
         own(certificate)
         own(key)
         tls = {"ssl": "on", "ssl_cert_file": str(certificate), "ssl_key_file": str(key)}
-        options = {"listen_addresses": "127.0.0.1", "log_statement": "all", "fsync": "off", **tls}
+        options = {"listen_addresses": "127.0.0.1", "log_statement": "all", "fsync": "off"}
+        if debian_bin():
+            options |= tls
         devserver.stop(first)
         server = devserver.start(first.base, first.bin, options, port=free_port())
         with psycopg.connect(server.dsn()) as conn:
@@ -118,6 +120,8 @@ def start(conn: Connection, dsn: str, site: Site, tmp_path: Path) -> Iterator[Ca
             where = {"HOST": conninfo_to_dict(site.server.dsn())["host"], "PORT": site.server.port}
             environ = {"PYTHONPATH": str(tmp_path), "DJANGO_SETTINGS_MODULE": "mysettings", "CLIENT": client}
             if route == "tls":
+                if "ssl" not in site.options:
+                    missing("tls", "the embedded server has no TLS: apt-get install postgresql-15")
                 where["HOST"] = "127.0.0.1"
                 environ["PGSSLMODE"] = "require"  # libpq ignores it on the runner's own Unix sockets
             elif route != "socket":

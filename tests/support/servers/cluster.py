@@ -149,6 +149,13 @@ def server_with_pg_cron() -> Iterator[Server]:
         yield server
 
 
+@contextmanager
+def debian_server() -> Iterator[Server]:
+    """A new server of Debian's, which supports TLS, unlike the embedded one. Without it, any server."""
+    with _server(None, OPTIONS, debian_bin()) as server:
+        yield server
+
+
 def crash(server: Server) -> None:
     """Stop the server as a power cut would."""
     command = [server.bin / "pg_ctl", "-D", server.data, "-m", "immediate", "-w", "stop"]
