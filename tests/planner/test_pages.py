@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import claim_one, enqueue
+from factories.jobs import claim_one, enqueue, make_kind
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import fill, isolate_tenants
 from planner.plans import Connection, Open, buffers
@@ -95,15 +95,19 @@ def test_overview_stops_counting_at_its_limit(desk: Connection) -> None:
     assert buffers(desk, "select * from mdm.job_overview(1000)") <= 6_000
 
 
-def test_summaries_do_not_grow_with_the_due_jobs(make_database):
+@pytest.mark.parametrize("key_rate", [None, "2/s"])
+def test_summaries_do_not_grow_with_the_due_jobs(make_database, key_rate):
     connect = make_database()
     conn, monitor = connect(), connect(user="test_mdm_monitor")
-    due = """insert into mdm.aa_job (job_kind, priority, max_attempts, created_at, available_at)
-             select %s, 100, 5, now() - interval '2 hours', now() - interval '2 hours' from generate_series(1, %s)"""
+    if key_rate:
+        make_kind(conn, KIND, max_rate_per_lock_key=key_rate)
+    due = """insert into mdm.aa_job (job_kind, priority, max_attempts, created_at, available_at, lock_key)
+             select %s, 100, 5, now() - interval '2 hours', now() - interval '2 hours', %s::text || n %% 1000
+             from generate_series(1, %s) n"""
     summaries = ("job_overview(1000)", "job_backlog()", "job_forecast()", "job_warnings()", "job_incidents()")
     costs = []
     for jobs in (40_000, 80_000):
-        conn.execute(due, (KIND, jobs))
+        conn.execute(due, (KIND, "shop:" if key_rate else None, jobs))
         for _ in range(2):  # the first loads catalogs
             cost = {summary: buffers(monitor, f"select * from mdm.{summary}") for summary in summaries}
         costs.append(cost)

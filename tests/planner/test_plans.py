@@ -50,7 +50,7 @@ ELSEWHERE = {
     # test_pages.py looks at these
     *("_page_job_ids", "group_dead_jobs", "job_overview"),
     *("_completion_rate", "_search_candidates", "first_job_at", "job_backlog", "job_batch", "job_timeline"),
-    *("job_stats", "_scan_jobs", "_candidates_of_tenant", "_seconds_at_tenant_rates"),
+    *("job_stats", "_scan_jobs", "_candidates_of_tenant", "_seconds_at_tenant_rates", "_seconds_at_key_rates"),
     *("_counted_events", "_first_counted_event"),
     *("job_tenants", "show_job", "stop_jobs", "job_workflow", "_workflow_rows", "_lineage"),
     *("_jobs_in_retry", "_check_retrying", "_check_crashes", "_check_schedules", "oldest_transaction"),
