@@ -104,17 +104,9 @@ def test_job_metrics_does_not_scan_done_jobs(fresh_dsn: str, connect: Callable[.
     for _ in range(2000):
         conn.execute("insert into mdm.aa_job (job_kind, priority, max_attempts) values ('reindex', 1, 1)")
     pages = "select pg_relation_size('mdm.aa_job') / 8192"
-    before = pages_read(conn)
-    call(conn, "job_metrics")
-    assert pages_read(conn) - before < value(conn, pages) / 4
-
-
-def pages_read(conn: Connection) -> int:
-    """How many pages of aa_job this session has looked at, its own statistics flushed."""
-    conn.execute("select pg_stat_force_next_flush()")
-    return int(
-        value(
-            conn,
-            "select heap_blks_read + heap_blks_hit from pg_statio_user_tables where relid = 'mdm.aa_job'::regclass",
-        )
-    )
+    # Unlike pg_statio_user_tables, this leaves out what autovacuum reads meanwhile.
+    fetched = "select pg_stat_get_xact_blocks_fetched('mdm.aa_job'::regclass)"
+    with conn.transaction():
+        before = value(conn, fetched)
+        call(conn, "job_metrics")
+        assert 0 < value(conn, fetched) - before < value(conn, pages) / 4

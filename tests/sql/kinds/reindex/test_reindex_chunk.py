@@ -535,15 +535,12 @@ def test_reindex_chunk_reads_little_more_than_its_rows(fresh_dsn: str, connect: 
     for tenant_id, payload in [(tenants[1], {"entity_type": "a"}), (tenants[1], {}), (None, {})]:
         claimed = claimed_reindex(conn, tenant_id, payload)
         chunk(conn, claimed, 100)
-        before = heap_reads(conn)
-        assert chunk(conn, claimed, 100)["rows_rebuilt"] == 100
-        assert 0 < heap_reads(conn) - before < 2500
+        with conn.transaction():
+            before = heap_reads(conn)
+            assert chunk(conn, claimed, 100)["rows_rebuilt"] == 100
+            assert 0 < heap_reads(conn) - before < 2500
 
 
 def heap_reads(conn: Connection) -> int:
-    """Return the buffers of ddm_entity that this session has asked for so far, with everybody else's."""
-    conn.execute("select pg_stat_force_next_flush()")
-    query: LiteralString = (
-        "select heap_blks_hit + heap_blks_read from pg_statio_all_tables where relid = 'mdm.ddm_entity'::regclass"
-    )
-    return int(value(conn, query))
+    """Return a count of the buffers of ddm_entity that grows within a transaction, and leaves out autovacuum's."""
+    return int(value(conn, "select pg_stat_get_xact_blocks_fetched('mdm.ddm_entity'::regclass)"))
