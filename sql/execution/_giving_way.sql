@@ -89,8 +89,8 @@ comment on function mdm._first_follower_at(mdm.aa_job, text, text) is
   'The earliest due time among the due and parked jobs of a kind that have the priority of p_job, and in the scope '
   'tenant also its tenant; NULL = there is none. Private.';
 
--- Under a limit of one, the next job must not begin while this one is half done. A due time cannot ensure that if the
--- slot goes by turns, or to whoever can take it first.
+-- Under a limit of one, the next job must not begin while this one is half done. An earlier due time ensures that
+-- only while the slot is assigned in due order. So the job keeps its worker in the cases below, where it is not.
 create or replace function mdm._may_give_way(p_job mdm.aa_job)
 returns boolean
 language plpgsql
@@ -102,13 +102,15 @@ begin
     select
     from mdm._limits_of_one(p_job) l
     where case l.scope
-      -- The job may lack a token of its lock key, or the members of a shared limit draw for their tenant's slot.
+      -- The next job could pass while this one waits for a token of its lock key. And in a shared limit, the tenant's
+      -- slot can go to another member's job, whatever its due time.
       when 'tenant' then exists (select from mdm._rates_of_job(p_job.id) r where r.scope = 'key')
         or exists (
           select
           from unnest(array_remove(l.job_kinds, p_job.job_kind)) m (job_kind)
           where mdm._first_follower_at(p_job, m.job_kind, l.scope) is not null)
-      -- Tenants take turns, the job may lack a token that others do not need, or a runner would take only the others.
+      -- Another job could pass if fair scheduling picks its tenant, if this job waits for a token that the other does
+      -- not need, or if some runner serves the other job but not this one.
       else exists (select from mdm.aa_job_kind k where k.job_kind = any (l.job_kinds) and mdm._is_fair(k))
         or exists (select from mdm._rates_of_job(p_job.id) r where r.scope <> 'kind' or not l.job_kinds <@ r.job_kinds)
         or exists (

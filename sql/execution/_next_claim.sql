@@ -21,10 +21,11 @@ $$;
 comment on function mdm._jobs_to_be_parked(bigint[], text[]) is
   'Those of the due jobs that a claim for these kinds would park for their lock key or tenant. Private.';
 
--- Reads the front of each lane, and moves on to a kind's next priority while all those jobs are blocked. The last job
--- of a full sample never counts as blocked. It stands for the jobs behind it, so the worker makes a claim, which parks
--- the blocked ones. In a fair lane, one tenant's backlog must not hide the others, so their first jobs are added.
--- If that reaches all tenants, no job has to stand for others.
+-- Reads the first due jobs of each lane, and moves on to a kind's next priority while all those jobs are blocked.
+--
+-- If the sample is full, a job behind it may be able to start. So its last job, the "stand-in", counts as not blocked.
+-- The worker then makes a claim, which parks the blocked jobs. In a fair lane, the sample also gets the first job of
+-- each tenant, so that one tenant's backlog cannot hide the others. If that covers every tenant, there is no stand-in.
 create or replace function mdm._sample_due_jobs(
   p_kinds text[],
   p_tenant_ids uuid[],
