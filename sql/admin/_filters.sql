@@ -1,4 +1,4 @@
--- Selecting jobs by a JSON filter, for the bulk actions here and the listings in monitoring/.
+-- Selecting jobs by a JSON filter, for the bulk actions here and the listings in queries/.
 
 -- Checks that a filter has only the keys in p_keys and valid values, and replaces a tenant name with its id.
 create or replace function mdm._parse_filter(p_filter jsonb, p_keys text[])

@@ -1,6 +1,6 @@
 -- Facts about one job that clients would otherwise have to infer from special values. Unlike the result of a released
 -- function, a view can gain columns. A grant on this view must be enough to read it, so it cannot call private
--- functions. It repeats two of base/_special_values.sql, and tests/sql/monitoring/test_v_job.py keeps them equal.
+-- functions. It repeats two of base/_special_values.sql, and tests/sql/queries/test_v_job.py keeps them equal.
 create or replace view mdm.v_job with (security_barrier) as
 select j.id as job_id, j.job_kind, j.tenant_id, j.status, j.priority,
   exists (select from mdm.aa_job_wait w where w.job_id = j.id and w.state = 'open') as is_waiting,
