@@ -3,7 +3,7 @@
 An application that only enqueues imports nothing of the runner here, and no driver but its own.
 """
 
-from jobrunner.app import HandlerSettings
+from jobrunner.app import HandlerSettings, Jobs
 from jobrunner.bulk import BulkContext, BulkKind
 from jobrunner.context import AsyncContext, Chunk, Context, Signal
 from jobrunner.errors import (
@@ -21,7 +21,7 @@ from jobrunner.errors import (
     WaitOutcome,
 )
 from jobrunner.job import Job
-from jobrunner.jobs import Jobs, Kind
+from jobrunner.kind import Kind
 from jobrunner.requirements import needs
 from jobrunner.settings import LimitSettings, Options, Settings, SharedLimit
 from jobrunner.status import DeadJob, JobCounts, JobStatus, JobWait, ScheduleStatus

@@ -21,7 +21,6 @@ from jobrunner.client.default import DefaultConnection
 from jobrunner.client.queries import COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIGNAL
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
-from jobrunner.durations import parse_duration
 from jobrunner.job import Handler
 from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule, Shared, observed, send_jobs
 from jobrunner.middleware import Call, Errors, hook_of
@@ -42,6 +41,7 @@ from jobrunner.settings import (
     warn_of_idle_settings,
 )
 from jobrunner.status import JobCounts, JobStatus, TenantFilter, read_counts
+from jobrunner.util.durations import parse_duration
 
 if TYPE_CHECKING:
     from jobrunner.lifespan import Lifespan

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NoReturn
 
-from jobrunner.durations import parse_time
 from jobrunner.errors import UsageError
-from jobrunner.json_depth import check_depth
+from jobrunner.util.durations import parse_time
+from jobrunner.util.json_depth import check_depth
 
 UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 SHOWN_WARNINGS: Final = 3

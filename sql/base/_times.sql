@@ -1,6 +1,6 @@
 -- Parsing the durations, times and rates that arrive as text in JSON arguments.
 
--- The duration grammar of jobrunner/durations.py. A cast to interval guesses: it reads '1,5 hours' as 29 hours.
+-- The duration grammar of util/durations.py. A cast to interval guesses: it reads '1,5 hours' as 29 hours.
 create or replace function mdm._parse_duration(p_text text)
 returns interval
 language plpgsql
@@ -99,7 +99,7 @@ $$;
 comment on function mdm._setting_duration(text) is
   'Parses the duration in a setting of a kind or job. NULL if the text is not one. Private.';
 
--- The time grammar of jobrunner/durations.py. A cast to timestamptz guesses: it reads '05.01.2026' as 1 May, and
+-- The time grammar of util/durations.py. A cast to timestamptz guesses: it reads '05.01.2026' as 1 May, and
 -- 'UTC+1' as one hour behind UTC. Unlike Python, this also takes PostgreSQL's own literals where they are unambiguous.
 create or replace function mdm._parse_time(p_text text, p_name text, p_past boolean)
 returns timestamptz

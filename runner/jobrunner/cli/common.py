@@ -9,8 +9,8 @@ from uuid import UUID
 import typer
 
 from jobrunner import __version__
-from jobrunner.durations import parse_duration
 from jobrunner.errors import UsageError
+from jobrunner.util.durations import parse_duration
 
 ID_MAX: Final = 2**63 - 1
 DATABASE_VARIABLE: Final = "JOBRUNNER_DATABASE"

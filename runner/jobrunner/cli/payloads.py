@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 
 from jobrunner.app import MAX_JOBS_PER_CALL
 from jobrunner.errors import UsageError
-from jobrunner.json_depth import check_depth
+from jobrunner.util.json_depth import check_depth
 
 MAX_BYTES: Final = 32 << 20
 # jsonb needs at least 4 bytes per key or value, so no payload of 16 MiB has more. Parsing takes far more memory.

@@ -7,9 +7,9 @@ from typing import Any, Final
 from jobrunner.client.default import DefaultConnection, is_database_handle
 from jobrunner.client.granted import checked_text, query_granted
 from jobrunner.client.queries import CREATE_TENANT, PURGE_TENANT, RENAME_TENANT, SET_TENANT_LIMIT
-from jobrunner.durations import parse_rate
 from jobrunner.payload.encoding import dump
 from jobrunner.settings import SharedLimit, checked_tenant_id
+from jobrunner.util.durations import parse_rate
 
 MAX_LIMIT: Final = 1_000_000
 NO_TENANT: Final = "tenant_id must be a UUID, got None: if it is the key of a new row, flush that first"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from typing import Any, Final, NamedTuple
 
-from jobrunner.call_site import CallSite
 from jobrunner.errors import UncommittedJobWarning
+from jobrunner.util.call_site import CallSite
 
 INFO_KEY: Final = "jobrunner.uncommitted"
 MESSAGE: Final = (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from jobrunner.json_depth import check_depth
+from jobrunner.util.json_depth import check_depth
 
 SHOWN_CHARACTERS: Final = 200
 # A value that only just parses would exhaust the stack later, when it is formatted.

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from jobrunner.excuses import Excuse
 from jobrunner.execution.outcome import Outcome, released
 from jobrunner.lifespan import hooks_of
+from jobrunner.util.free_retry_count import Excuse
 
 MAX_DELAY_SECONDS: Final = 30
 

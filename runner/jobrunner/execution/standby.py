@@ -15,10 +15,10 @@ from typing import Any, Final
 from jobrunner.client.queries import IS_STANDBY
 from jobrunner.client.server_error import server_error
 from jobrunner.errors import PermanentError
-from jobrunner.excuses import Excuse
 from jobrunner.execution.excused import release_for
 from jobrunner.execution.outcome import Outcome
 from jobrunner.middleware import FROM_STANDBY, INSTRUCTIONS, is_from_standby
+from jobrunner.util.free_retry_count import Excuse
 
 READ_ONLY: Final = "25006"  # not imported from `db`, which needs psycopg
 # A standby refuses SERIALIZABLE as "not supported": when a transaction asks for it, or when that is the default.

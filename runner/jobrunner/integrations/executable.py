@@ -16,12 +16,12 @@ from functools import cache
 from time import monotonic
 from typing import IO, Any, Final
 
-from jobrunner.anonymous_file import anonymous_file
 from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.execution.outcome import VALUE_BYTES
 from jobrunner.job import Context, Handler, Job, Traits, set_traits
 from jobrunner.logs import event
 from jobrunner.platforms import SIGKILL, signal_group, unblock_pipe
+from jobrunner.util.anonymous_file import anonymous_file
 
 LATER: Final = 75  # EX_TEMPFAIL
 NEVER: Final = 65  # EX_DATAERR

@@ -10,8 +10,8 @@ import os
 from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
-from jobrunner.durations import parse_duration
 from jobrunner.errors import Snooze, UsageError
+from jobrunner.util.durations import parse_duration
 
 T = TypeVar("T")
 

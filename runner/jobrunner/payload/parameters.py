@@ -9,12 +9,12 @@ from inspect import Parameter
 from types import SimpleNamespace
 from typing import Any, Final, get_type_hints
 
-from jobrunner.call_site import call_site
 from jobrunner.errors import PayloadError, PayloadWarning, Snooze, UsageError
 from jobrunner.job import Job, JobPayload
 from jobrunner.payload.decoding import Mismatch, load
 from jobrunner.payload.round_trip import check, needs_no_check
 from jobrunner.settings import Options
+from jobrunner.util.call_site import call_site
 
 GIVEN: Final = ("job", "ctx")  # by the runner, not by the payload
 BATCH_COUNTS: Final = frozenset({"done", "dlq", "failed", "deleted"})
@@ -153,7 +153,7 @@ class Parameters:
 
 def wait_for_newer_runner(job: Job | JobPayload, reason: str) -> None:
     """Snooze a job that seems to come from a newer release, if it has no retries to outlast the deployment."""
-    from jobrunner.excuses import Excuse  # here, because a producer does not need it
+    from jobrunner.util.free_retry_count import Excuse  # here, because a producer does not need it
 
     if job.max_attempts == 1 and (counted := Excuse.OLD_RUNNER.next_reason(reason, job.last_error)):
         raise Snooze(DEPLOY_SNOOZE_SECONDS, counted)

@@ -13,13 +13,13 @@ from math import inf
 from multiprocessing.connection import Connection
 from time import monotonic
 
-from jobrunner.anonymous_file import anonymous_file
 from jobrunner.errors import JobrunnerError
 from jobrunner.platforms import SIGKILL, signal_group
 from jobrunner.supervisor.config import Database
 from jobrunner.supervisor.crashing_kinds import Deferral
 from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, Stopped
 from jobrunner.supervisor.scoreboard import SIZE_BYTES, Scoreboard
+from jobrunner.util.anonymous_file import anonymous_file
 
 
 class Child:

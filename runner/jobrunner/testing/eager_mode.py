@@ -12,7 +12,6 @@ from inspect import isawaitable
 from time import monotonic, sleep
 from typing import Any, Final
 
-from jobrunner.call_site import call_site
 from jobrunner.client.testing_queries import LEFT_BEHIND
 from jobrunner.client.transaction import query
 from jobrunner.job import Context, Handler, Job
@@ -20,6 +19,7 @@ from jobrunner.kind import OBSERVERS, Kind
 from jobrunner.middleware import original_error
 from jobrunner.payload.encoding import dump
 from jobrunner.testing.draining import Drain, in_eager_job
+from jobrunner.util.call_site import call_site
 
 POLL_SECONDS: Final = 0.002
 # An enqueue waits no longer for a job that another thread runs, or to learn whose an error is. That thread may itself

@@ -6,9 +6,9 @@ import logging
 from collections.abc import Container, Iterable
 
 from jobrunner.cli import common
-from jobrunner.durations import parse_duration
 from jobrunner.errors import UsageError
 from jobrunner.logs import event
+from jobrunner.util.durations import parse_duration
 from jobrunner.worker.local_rates import Cap
 
 

@@ -11,9 +11,9 @@ from uuid import UUID
 from psycopg.types.json import Jsonb
 
 from jobrunner.db.call import Call, function_call, nothing
-from jobrunner.durations import parse_rate
 from jobrunner.errors import UsageError
 from jobrunner.settings import RATE_OF_BURST
+from jobrunner.util.durations import parse_rate
 
 LIMITS: Final = (
     "max_running",

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
-from jobrunner.json_depth import check_depth
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher
 from jobrunner.kinds.bulk_import.options import MAX_ARRAY_CHARACTERS, MAX_COLUMNS, ImportFileError
 from jobrunner.kinds.bulk_import.table import ABSENT, Number, Row, Table, error_cell
+from jobrunner.util.json_depth import check_depth
 
 NOT_STORABLE: Final = re.compile(r"(?<!\\)(\\\\)*\\u0000|[\ud800-\udfff]")
 JSON: Final = json.JSONDecoder(parse_int=Number, parse_float=Number, parse_constant=error_cell)

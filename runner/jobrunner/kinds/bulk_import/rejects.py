@@ -14,13 +14,13 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 from typing import IO, Any, Final
 
-from jobrunner.json_depth import check_depth
 from jobrunner.kinds.bulk_import.db import Attribute, RejectedRow
 from jobrunner.kinds.bulk_import.fingerprint import fingerprint, is_unedited
 from jobrunner.kinds.bulk_import.options import ImportFileError
 from jobrunner.kinds.bulk_import.records import JSON, NOT_STORABLE, json_cell
 from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Malformed, Number, Row, Table, error_cell
 from jobrunner.kinds.bulk_import.values import spell_number
+from jobrunner.util.json_depth import check_depth
 
 LINE_COLUMN: Final = "import_line"
 ERROR_COLUMN: Final = "import_error"

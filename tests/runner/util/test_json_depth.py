@@ -8,7 +8,7 @@ from jobrunner.cli.payloads import read_payload, read_payloads
 from jobrunner.db.display_json import load_for_display
 from jobrunner.errors import UsageError
 from jobrunner.formatting import signal_value
-from jobrunner.json_depth import MAX_DEPTH, check_depth
+from jobrunner.util.json_depth import MAX_DEPTH, check_depth
 
 
 def nested(depth):

@@ -5,7 +5,9 @@ from __future__ import annotations
 import sys
 import warnings
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
+
+PACKAGE: Final = __name__.partition(".")[0]
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +28,6 @@ class CallSite:
 def call_site() -> CallSite:
     """Return the innermost caller outside this package."""
     frame = sys._getframe(1)
-    while frame.f_back and str(frame.f_globals.get("__package__")).partition(".")[0] == __package__:
+    while frame.f_back and str(frame.f_globals.get("__package__")).partition(".")[0] == PACKAGE:
         frame = frame.f_back
     return CallSite(frame.f_code.co_filename, frame.f_lineno, frame.f_globals)
