@@ -19,7 +19,7 @@ from kit import HERE, Bench
 from tables import fill_with, number_of
 from work import Work
 
-from jobrunner.db.backoff import TRUSTED_SECONDS
+from jobrunner.db.reconnect import TRUSTED_SECONDS
 
 NOW: Final = "jsonb_build_object('t', extract(epoch from clock_timestamp()))"
 DRIVERS: Final = HERE / "peers"

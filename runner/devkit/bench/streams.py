@@ -96,7 +96,7 @@ def _times(
 
 
 def _beside(bench: Bench, scenario: str, measure: str, found: Mapping[str, list[float]]) -> None:
-    """Put our p95 beside that of the better rival."""
+    """Put our p95 beside that of the better peer."""
     values = {name: percentile(seconds, 95) * 1000 for name, seconds in found.items() if seconds}
     if OURS.name not in values:
         raise SystemExit(f"bench: no job of ours has started: {scenario}, {measure}")

@@ -24,7 +24,7 @@ from devkit.processes import signal_all, signal_server
 PERIOD_SECONDS: Final = 0.05
 SERVER_SHARE: Final = 0.1  # of each period; the server is suspended for the rest
 INSTANT_SECONDS: Final = 1e-6  # a no-op job records only one time
-PATIENCE_SECONDS: Final = 120
+TIMEOUT_SECONDS: Final = 120
 
 
 def processes(bench: Bench) -> None:
@@ -110,7 +110,7 @@ def steady_rate(bench: Bench, jobs: int) -> float:
         sleep(0.2)  # leave the CPU to the jobs
         return bench.started() >= jobs
 
-    wait_until(all_ran, PATIENCE_SECONDS, "the end of the jobs")
+    wait_until(all_ran, TIMEOUT_SECONDS, "the end of the jobs")
     runs = [(start or end - INSTANT_SECONDS, end) for start, end in bench.starts()]
     ends = sorted(end for _, end in runs)
     first = ends[jobs // 10]

@@ -20,7 +20,7 @@ from tables import settle, wait_until
 from work import Work
 
 KINDS: Final = ("increment", "chain", "fan_out", "clock", "resume")
-PATIENCE_SECONDS: Final = 120
+TIMEOUT_SECONDS: Final = 120
 # The seconds from each child's completion, before its commit, until its parent's handler started.
 HANDOVERS: Final = """
     select s.value::float - date_part('epoch', c.completed_at)
@@ -127,7 +127,7 @@ def _children_per_second(bench: Bench, work: Work) -> float:
         sleep(0.1)  # leave the CPU to the jobs
         return [total for total, _ in bench.starts() if total]
 
-    wait_until(lambda: len(totals()) >= work.jobs, PATIENCE_SECONDS, f"the end of {_size(work)}")
+    wait_until(lambda: len(totals()) >= work.jobs, TIMEOUT_SECONDS, f"the end of {_size(work)}")
     if totals() != [work.children] * work.jobs:
         raise SystemExit(f"bench: {_size(work)} did not return each child's result once")
     times = [at for _, at in bench.starts()]

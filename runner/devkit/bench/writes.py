@@ -23,7 +23,7 @@ from devkit.devserver import Server
 
 ROUND_TRIP_SECONDS: Final = 0.001
 DISTANT_ROUND_TRIP_SECONDS: Final = 0.04
-RIVAL: Final = "pg-boss"  # the only peer that can write exactly once too
+PEER: Final = "pg-boss"  # the only peer that can write exactly once too
 # The ways that commit the row together with the completion, by queue and workload.
 EXACTLY_ONCE: Final = {
     (OURS.name, "write"): "`ctx.write`",
@@ -100,19 +100,19 @@ def _compare(bench: Bench, scenario: str, queues: Sequence[Queue]) -> None:
         key = queue.name, queue.work.name
         reference = REFERENCE, queue.work.baseline
         baseline = None if key == reference else rates.get(reference)
-        rival = None if queue.driver else rates.get((RIVAL, queue.work.name))
+        peer_rate = None if queue.driver else rates.get((PEER, queue.work.name))
         cpu = results[queue].cpu_microseconds
         what = f"{queue.work.name}, {queue.name}"
         bench.compare(scenario, what, rates[key], "jobs/s", baseline, f"{queue.work.baseline}, {REFERENCE}")
-        if rival:
-            bench.compare(scenario, what, rates[key], "jobs/s", rival, f"{queue.work.name}, {RIVAL}")
+        if peer_rate:
+            bench.compare(scenario, what, rates[key], "jobs/s", peer_rate, f"{queue.work.name}, {PEER}")
         bench.compare(scenario, f"{what}: CPU of the machine", cpu, "µs/job")
         method = EXACTLY_ONCE.get(key, "separate commits" if queue.work.writes else "no-op jobs")
         guarantee = "exactly once" if key in EXACTLY_ONCE else "at least once"
-        ratios = [ratio_text(rates[key], baseline), ratio_text(rates[key], rival)]
+        ratios = [ratio_text(rates[key], baseline), ratio_text(rates[key], peer_rate)]
         figures = [mean_text(rates[key]), *ratios, mean_text(cpu)]
         rows.append([f"{label(bench, queue)}, {method}", guarantee if queue.work.writes else "", *figures])
-    against = [f"Against {REFERENCE}", f"Against the same in {RIVAL}"]
+    against = [f"Against {REFERENCE}", f"Against the same in {PEER}"]
     bench.table(["System", "Row is written", "Jobs per second", *against, "CPU per job, µs"], rows)
 
 

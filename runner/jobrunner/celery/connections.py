@@ -18,8 +18,8 @@ import psycopg
 from jobrunner.celery.current import Phase, current_run
 from jobrunner.client.default import DefaultConnection
 from jobrunner.client.server_error import TRANSIENT, server_error
-from jobrunner.db.backoff import Backoff, OutageTracker, is_transient
 from jobrunner.db.connect import Target, connect, detect
+from jobrunner.db.reconnect import Backoff, OutageTracker, is_transient
 from jobrunner.deploy.api import dsn_of
 from jobrunner.errors import UsageError
 from jobrunner.execution.coroutines import running_loop
@@ -110,7 +110,7 @@ class Connections:
                 begin(connection)
                 return work()
 
-        return self.patiently(in_transaction)
+        return self.with_outage_retries(in_transaction)
 
     def savepoint(self) -> AbstractContextManager[Any]:
         """Keep a failed statement of a with block from aborting the transaction of `atomically`."""
@@ -151,7 +151,7 @@ class Connections:
         with self.for_writing() as connection, self.pinned(connection):
             yield
 
-    def patiently(self, call: Callable[[], T]) -> T:
+    def with_outage_retries(self, call: Callable[[], T]) -> T:
         """Wait out an outage in a running task. Anywhere else, somebody is waiting for an answer."""
         run = current_run()
         if run is None or self.shared() is not None or not self.thread.may_wait:
@@ -159,7 +159,7 @@ class Connections:
         return Backoff(self._outages).retry_transient(call, _NEVER, lambda: run.ctx.cancelled)
 
     @contextmanager
-    def impatiently(self) -> Iterator[None]:
+    def without_outage_retries(self) -> Iterator[None]:
         """Let an outage raise during a with block, for a caller that holds a lock and will try again."""
         self.thread.may_wait = False
         try:

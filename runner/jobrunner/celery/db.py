@@ -215,7 +215,7 @@ class Database:
                 return query(connection, sql, document, list)
 
         try:
-            return list(self.connections.patiently(ask))
+            return list(self.connections.with_outage_retries(ask))
         except psycopg.Error as error:
             if error.sqlstate == LEASE_LOST:
                 raise LeaseLost(error.diag.message_primary or "", error.diag.message_detail or "") from None

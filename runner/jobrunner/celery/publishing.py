@@ -240,7 +240,7 @@ class Publisher:
                 raise
 
         if current_run() or not options.get("retry"):
-            return self._connections.patiently(self._connections.for_writing)
+            return self._connections.with_outage_retries(self._connections.for_writing)
         policy = {name: value for name, value in options["retry_policy"].items() if name in POLICY_OPTIONS}
         lent: AbstractContextManager[Any] = retry_over_time(connect, (OperationalError,), errback=_pause, **policy)
         return lent

@@ -359,5 +359,5 @@ class _Attempt:
     def _note_state(self, has_overrun: bool) -> None:
         """A task with acks_late has no record so far. It gets one now, so that `inspect` knows that it has started."""
         if self._run.test_transaction is None and self._settled is None:
-            with running(self._run), self._database.connections.impatiently():
+            with running(self._run), self._database.connections.without_outage_retries():
                 self._journal.save(State.OVERRAN if has_overrun else State(self._journal.record.state))

@@ -23,7 +23,7 @@ class ServerError(NamedTuple):
     detail: str = ""
 
     @property
-    def is_refusal(self) -> bool:
+    def is_rejection(self) -> bool:
         """Whether a function met an obstacle such as a trigger, rather than an outage, conflict or lost lease.
 
         An error without a context arose outside any function, for example because the transaction was aborted.

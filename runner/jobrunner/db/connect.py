@@ -17,7 +17,7 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.errors import ConnectionTimeout, Diagnostic, QueryCanceled
 
-from jobrunner.db.backoff import Backoff, OutageTracker
+from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.logs import event
 
 # A DSN may override these. A dead server is noticed after about 30 s, a connection that does not open after 5 s.

@@ -10,7 +10,7 @@ from typing import Any, Final, LiteralString
 from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import execute, is_pipelined, query
-from jobrunner.execution.refusals import Refusals
+from jobrunner.execution.completion_retry import CompletionRetry
 
 NO_ACTIVE_TRANSACTION: Final = "25P01"
 NO_TRANSACTION: Final = (
@@ -22,8 +22,8 @@ NO_TRANSACTION: Final = (
 class Completion:
     """Runs the statement that finishes a job, under a savepoint that keeps the application's writes.
 
-    After a refusal the transaction stays aborted until the next try, so every error that reaches the handler leaves it
-    aborted. `report` receives True once the server has accepted the completion, and False while it has not. An error
+    After a rejection the transaction stays aborted until the next try, so every error that reaches the handler leaves
+    it aborted. `report` receives True once the server has accepted the completion, and False while it has not. An error
     with one of the `final_sqlstates` is raised at once.
     """
 
@@ -41,7 +41,7 @@ class Completion:
         self._report = report
         self._final_sqlstates = final_sqlstates
 
-    def run(self, refusals: Refusals | None, *, may_block: bool) -> Any:
+    def run(self, retry: CompletionRetry | None, *, may_block: bool) -> Any:
         """Finish the job. Returns an awaitable for an asynchronous driver.
 
         Raises RuntimeError, and changes nothing, if no transaction is open.
@@ -49,16 +49,16 @@ class Completion:
         with self._requiring_transaction():
             savepoint = execute(self._transaction, SAVEPOINT)
             if isawaitable(savepoint):
-                return self._run_async(savepoint, refusals)
+                return self._run_async(savepoint, retry)
             while True:
                 try:
                     return self._finish()
                 except Exception as error:
-                    if not (refusals and may_block and self._may_retry(error) and refusals.pause_after(error)):
+                    if not (retry and may_block and self._may_retry(error) and retry.pause_after(error)):
                         raise
                 execute(self._transaction, ROLLBACK_TO_SAVEPOINT)
 
-    async def _run_async(self, savepoint: Awaitable[object], refusals: Refusals | None) -> None:
+    async def _run_async(self, savepoint: Awaitable[object], retry: CompletionRetry | None) -> None:
         with self._requiring_transaction():
             await savepoint
             while True:
@@ -66,7 +66,7 @@ class Completion:
                     await self._finish()
                     return
                 except Exception as error:
-                    if not (refusals and self._may_retry(error) and await refusals.pause_after_async(error)):
+                    if not (retry and self._may_retry(error) and await retry.pause_after_async(error)):
                         raise
                 await execute(self._transaction, ROLLBACK_TO_SAVEPOINT)
 

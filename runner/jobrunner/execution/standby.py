@@ -1,4 +1,4 @@
-"""Excuses a handler whose own connection led to a standby, as a database's address can after a failover.
+"""Gives a free retry to a handler whose own connection led to a standby, as can happen after a failover.
 
 The server's error is the same as in a transaction that the handler made read-only, so the ORM's hook that sees it asks
 the connection. A pooler may report the state of another server, so if the connection denies it, the hook asks the
@@ -15,10 +15,10 @@ from typing import Any, Final
 from jobrunner.client.queries import IS_STANDBY
 from jobrunner.client.server_error import server_error
 from jobrunner.errors import PermanentError
-from jobrunner.execution.excused import release_for
+from jobrunner.execution.free_retries import release_for
 from jobrunner.execution.outcome import Outcome
 from jobrunner.middleware import FROM_STANDBY, INSTRUCTIONS, is_from_standby
-from jobrunner.util.free_retry_count import Excuse
+from jobrunner.util.free_retry_count import FreeRetry
 
 READ_ONLY: Final = "25006"  # not imported from `db`, which needs psycopg
 # A standby refuses SERIALIZABLE as "not supported": when a transaction asks for it, or when that is the default.
@@ -31,7 +31,7 @@ def release_after_standby(error: BaseException | None, last_error: str | None) -
     """Return a release if the handler has only passed on a standby's error. `last_error` is that of its job."""
     if isinstance(error, (PermanentError, *INSTRUCTIONS)) or not is_from_standby(error):
         return None
-    return release_for(Excuse.STANDBY, "the application's connection led to a read-only standby", last_error)
+    return release_for(FreeRetry.STANDBY, "the application's connection led to a read-only standby", last_error)
 
 
 def may_be_from_standby(error: BaseException) -> bool:

@@ -24,8 +24,8 @@ from jobrunner.metrics.meter import OTHER
 
 FRESH_SECONDS: Final = 5.0  # no reading before the last one is so old
 WORK_SHARE: Final = 10  # and before so many times its duration have passed
-PATIENCE_SECONDS: Final = 0.1  # a scrape waits so long for a reading
-STALE_PATIENCE_SECONDS: Final = 5.0  # the same without recent values; half of Prometheus's default timeout
+READ_TIMEOUT_SECONDS: Final = 0.1  # a scrape waits so long for a reading
+STALE_READ_TIMEOUT_SECONDS: Final = 5.0  # the same without recent values; half of Prometheus's default timeout
 GONE_SECONDS: Final = 60.0  # older values are hidden if readings fail or hang
 TENANTS_MAX: Final = 1000  # later ones fold into "other"
 KINDS_MAX: Final = 100
@@ -99,7 +99,7 @@ class Gauges(Collector):
             hangs = bool(reading and reading.is_alive()) and self._clock() - self._started_at > GONE_SECONDS
             worth_waiting = stale and self._up is not False and not hangs
         if reading is not None:
-            reading.join(STALE_PATIENCE_SECONDS if worth_waiting else PATIENCE_SECONDS)
+            reading.join(STALE_READ_TIMEOUT_SECONDS if worth_waiting else READ_TIMEOUT_SECONDS)
         with self._lock:
             up, read_at = self._up, self._read_at
             values = {name: dict(found) for name, found in self._values.items()}

@@ -153,9 +153,9 @@ class Parameters:
 
 def wait_for_newer_runner(job: Job | JobPayload, reason: str) -> None:
     """Snooze a job that seems to come from a newer release, if it has no retries to outlast the deployment."""
-    from jobrunner.util.free_retry_count import Excuse  # here, because a producer does not need it
+    from jobrunner.util.free_retry_count import FreeRetry  # here, because a producer does not need it
 
-    if job.max_attempts == 1 and (counted := Excuse.OLD_RUNNER.next_reason(reason, job.last_error)):
+    if job.max_attempts == 1 and (counted := FreeRetry.OLD_RUNNER.next_reason(reason, job.last_error)):
         raise Snooze(DEPLOY_SNOOZE_SECONDS, counted)
 
 

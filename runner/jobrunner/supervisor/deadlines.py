@@ -42,7 +42,7 @@ class Deadlines:
         stuck = {job for job in running if job.deadline + max(self._grace_seconds, job.cleanup_seconds) < heard_at}
         if stuck:
             late = [job for job in running if job in stuck or job.cancelled_at < heard_at]
-            return Kill("stuck", [job for job in late if not job.excused] or None)
+            return Kill("stuck", [job for job in late if not job.blocked_by_others] or None)
         if not running or monotonic() - heard_at < SILENT_SECONDS:
             self._judge_at = None
             self._revoked_at.clear()

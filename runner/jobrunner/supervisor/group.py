@@ -11,9 +11,9 @@ import prometheus_client
 from jobrunner.db.connect import Target
 from jobrunner.errors import JobrunnerError
 from jobrunner.metrics.meter import Meter, PrometheusMeter
+from jobrunner.supervisor.buckets import SupervisorBuckets
 from jobrunner.supervisor.config import Config, Database
 from jobrunner.supervisor.crashing_kinds import CrashingKinds
-from jobrunner.supervisor.limits import SharedLimits
 from jobrunner.supervisor.messages import MayFinish, Message, RefundToken, Report, Started, TakeTokens, TenantRates
 from jobrunner.supervisor.shutdown import Shutdown
 from jobrunner.supervisor.slot import Slot
@@ -22,7 +22,7 @@ from jobrunner.supervisor.slot import Slot
 class Group:
     """Answers their messages and keeps their metrics, which therefore survive the replacement of a child."""
 
-    def __init__(self, config: Config, database: Database, limits: SharedLimits, shutdown: Shutdown) -> None:
+    def __init__(self, config: Config, database: Database, limits: SupervisorBuckets, shutdown: Shutdown) -> None:
         self.database = database
         self.target = Target(database.dsn, pooler=True)  # works with or without one, so nothing has to be detected
         self.started: Started | None = None  # from the first child that got this far

@@ -21,7 +21,7 @@ from jobrunner.supervisor.messages import MayFinish, Message, RefundToken, Repor
 from jobrunner.supervisor.scoreboard import Scoreboard
 from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.leases import Lease, Observer
-from jobrunner.worker.local_rates import Cap, Key, RateLimits
+from jobrunner.worker.local_rates import Cap, Key, LocalRates
 from jobrunner.worker.runner import Runner
 
 REPORT_SECONDS: Final = 0.2
@@ -84,7 +84,7 @@ class _Observer(Observer):
 
     def cancelled(self, lease: Lease) -> None:
         for job in lease.jobs:
-            self._scoreboard.cancel(job, excused=lease.excused)
+            self._scoreboard.cancel(job, blocked_by_others=lease.blocked_by_others)
 
     def stopped(self, lease: Lease) -> None:
         for job in lease.jobs:
@@ -109,7 +109,9 @@ class SupervisedRunner(Meter):
         self._report_lock = threading.Lock()
         self._serving = threading.Event()
         self._stop_requests: dict[int, object] = {}  # those that were passed on, by number
-        self._runner = Runner(config, self, observer=_Observer(link, config), limits=_RemoteLimits(link, config.caps))
+        self._runner = Runner(
+            config, self, observer=_Observer(link, config), limits=_SupervisedRates(link, config.caps)
+        )
 
     def prepare(self) -> int:
         """Check the database, and return the number of due jobs."""
@@ -234,7 +236,7 @@ class _Times(NamedTuple):
     claimed_epoch: float
 
 
-class _RemoteLimits(RateLimits):
+class _SupervisedRates(LocalRates):
     """Takes tokens from the supervisor's buckets: one round trip for each claim that has rate-limited jobs."""
 
     def __init__(self, link: Link, caps: Mapping[str, Cap]) -> None:

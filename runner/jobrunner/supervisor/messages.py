@@ -50,7 +50,7 @@ class TenantRates:
 
 @dataclass(frozen=True, slots=True)
 class TakeTokens:
-    """Asks for a token for each (tenant, kind). The reply is that of SharedLimits.take."""
+    """Asks for a token for each (tenant, kind). The reply is that of SupervisorBuckets.take."""
 
     jobs: list[tuple[str | None, str]]
 

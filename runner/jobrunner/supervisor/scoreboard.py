@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 CAPACITY: Final = 65_536  # well above the highest concurrency plus stuck handlers; unused pages take no memory
 ENTRY: Final = struct.Struct("qqqdddqq")  # the fields of Running, without cancelled_at
-EXCUSED: Final = struct.Struct("q")  # the last of them
+BLOCKED_BY_OTHERS: Final = struct.Struct("q")  # the last of them
 # The memory starts with an array of doubles, each of which is written atomically: five numbers, then one state for
 # each entry. The state is FREE, infinity while the handler may run, or the time of its cancellation.
 STOP_REQUESTS: Final = 0
@@ -40,7 +40,7 @@ class Running(NamedTuple):
     timeout_seconds: float
     cleanup_seconds: float  # what the handler needs after its deadline, however short the grace period is
     shares_call: int  # 1 if a bulk handler runs for it and for other jobs
-    excused: int  # 1 if it is late because another job has blocked the event loop
+    blocked_by_others: int  # 1 if it is late because another job has blocked the event loop
     cancelled_at: float
 
     @property
@@ -111,11 +111,13 @@ class Scoreboard:
             self._numbers[USED_ENTRIES] = len(self._indexes) + len(self._free)
             self._numbers[STARTS] += 1
 
-    def cancel(self, key: Hashable, *, excused: bool) -> None:
+    def cancel(self, key: Hashable, *, blocked_by_others: bool) -> None:
         with self._lock:
             if key in self._indexes:
                 index = self._indexes[key]
-                EXCUSED.pack_into(self._memory, ENTRIES_OFFSET + (index + 1) * ENTRY.size - EXCUSED.size, excused)
+                BLOCKED_BY_OTHERS.pack_into(
+                    self._memory, ENTRIES_OFFSET + (index + 1) * ENTRY.size - BLOCKED_BY_OTHERS.size, blocked_by_others
+                )
                 self._numbers[STATES + index] = monotonic()
 
     def remove(self, key: Hashable) -> None:

@@ -239,9 +239,9 @@ class Slot(threading.Thread):
         self.error = error
         self._recycling = False
         # A retiring child may hold something that the new one needs, such as a port.
-        is_excused = (child and has_worked(child)) or not self._started_alone or isinstance(error, ConnectError)
+        has_other_cause = (child and has_worked(child)) or not self._started_alone or isinstance(error, ConnectError)
         # If the application connects by itself, an outage can show as any error.
-        self.restarts.note_failure(is_failed_start=not is_excused and self._is_writable())
+        self.restarts.note_failure(is_failed_start=not has_other_cause and self._is_writable())
 
     def _log_death(self, error: JobrunnerError, child: Child | None, *, restart_in_seconds: float | None) -> None:
         self._group.count_exit("crashed")

@@ -15,9 +15,9 @@ from jobrunner.launcher import reworded
 from jobrunner.logs import event
 from jobrunner.metrics.databases import ByDatabase
 from jobrunner.metrics.exporter import Export, Health, gauges, make_registry, served
+from jobrunner.supervisor.buckets import SupervisorBuckets
 from jobrunner.supervisor.config import Config
 from jobrunner.supervisor.group import Group
-from jobrunner.supervisor.limits import SharedLimits
 from jobrunner.supervisor.maintenance import maintain
 from jobrunner.supervisor.messages import Started
 from jobrunner.supervisor.shutdown import Shutdown
@@ -34,7 +34,7 @@ class Supervisor:
     """Call `start`, then `run`. The children die with this process."""
 
     def __init__(self, config: Config) -> None:
-        limits = SharedLimits(config.caps)
+        limits = SupervisorBuckets(config.caps)
         self._config = config
         self._shutdown = Shutdown(config.grace_seconds)
         self._groups = [Group(config, database, limits, self._shutdown) for database in config.databases]

@@ -13,10 +13,10 @@ from typing import Final, Protocol
 
 import psycopg
 
-from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import first_line
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.supervisor import revoked_leases
+from jobrunner.db.reconnect import is_transient
 from jobrunner.db.session import Session
 from jobrunner.logs import event
 from jobrunner.metrics.meter import Meter
@@ -172,4 +172,4 @@ def _timed_out(child: Child, kill: Kill | None) -> list[Running]:
             return job.timeout_at < monotonic()
         return job.cancelled_at < inf and job.timeout_at < child.heard_at  # the child itself has found it late
 
-    return [job for job in child.scoreboard.running() if not job.excused and is_at_fault(job)]
+    return [job for job in child.scoreboard.running() if not job.blocked_by_others and is_at_fault(job)]

@@ -14,7 +14,7 @@ from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, END_WAIT, SKIP_C
 from jobrunner.client.transaction import execute, query
 from jobrunner.execution.bulk import Bisection, bulk_of
 from jobrunner.execution.coroutines import run_test_job
-from jobrunner.execution.excused import release_after_hook
+from jobrunner.execution.free_retries import release_after_hook
 from jobrunner.execution.outcome import Verdict
 from jobrunner.job import Handler, Job
 from jobrunner.lifespan import hooks_of

@@ -1,4 +1,4 @@
-"""Counts how often in a row a job was released for a failure that was not its own fault.
+"""Counts a job's free retries: how often in a row it was released after a failure that was not its own fault.
 
 The diagnosis can be wrong: a handler may write to a replica by mistake, or be what makes a hook fail. Such a job must
 fail in the end. The job's `releases` cannot tell when, because it also counts snoozes and rate limits. So the count is
@@ -14,8 +14,8 @@ from typing import Final
 MAX_IN_A_ROW: Final = 20  # with their delays, these allow a failover about eight minutes, and a deployment ten
 
 
-class Excuse(Enum):
-    """The code at the start of the reason. It forms one word with the count, which redaction leaves alone."""
+class FreeRetry(Enum):
+    """Why a retry is free. The value starts the reason, and forms one word with the count, which redaction keeps."""
 
     STANDBY = "ReadOnlyStandby"
     HOOK = "LifespanEnded"
@@ -26,6 +26,6 @@ class Excuse(Enum):
         return int(found[1]) if found else 0
 
     def next_reason(self, text: str, last_error: str | None) -> str | None:
-        """Return the reason for releasing a job with this `last_error`, or None if it has used the excuse up."""
+        """Return the reason for releasing a job with this `last_error`, or None if it has no free retry left."""
         earlier = self.times_used(last_error)
         return f"{self.value}_{earlier + 1}: {text}" if earlier < MAX_IN_A_ROW else None

@@ -50,12 +50,12 @@ class Lease:
     cancelled_at: float = 0.0  # when its handler was told to stop
     session: Session | None = None  # its worker's
     on_loop: bool = False  # its handler runs on the event loop, or waits to start there
-    excused: bool = False  # another job has blocked the loop, so a timeout is not its fault
+    blocked_by_others: bool = False  # another job has blocked the loop, so a timeout is not its fault
     cancel: Callable[[], object] | None = None  # cancels the task of an async handler
     ending: bool = False  # somebody has the right to end it
     finish: Finish = Finish.NONE
     is_lost: bool = False  # the heartbeat has found that it is no longer running under this lease
-    refusal_logged: bool = False
+    rejection_logged: bool = False
     progress: str | None = None  # the latest that the handler reported, as JSON
     saved_progress: str | None = None
 
@@ -168,7 +168,7 @@ class Leases:
             if not running:
                 return False
             call.started_at = now  # first, because the watchdog reads it last
-            call.excused = False
+            call.blocked_by_others = False
             call.running = running
             for job in running:
                 job.started_at = call.started_at

@@ -82,7 +82,7 @@ class Bucket:
         return delay if delay <= HORIZON_SECONDS else HORIZON_SECONDS * (1 - JITTER * drawn)
 
 
-class RateLimits:
+class LocalRates:
     """The buckets of the process. The fetcher takes tokens, the heartbeat brings settings, and any thread refunds."""
 
     def __init__(

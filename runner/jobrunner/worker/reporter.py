@@ -180,8 +180,8 @@ def note_late_error(row: ClaimedRow, outcome: Outcome) -> None:
 
 def note_refused(lease: Lease, error: Exception) -> None:
     """Log, once for each run, that the database refused its outcome."""
-    if not lease.refusal_logged:
-        lease.refusal_logged = True
+    if not lease.rejection_logged:
+        lease.rejection_logged = True
         cause = server_error(error)
         message = cause.message.partition("\n")[0] if cause.sqlstate else first_line(error)
         job_event(logging.ERROR, "end_refused", lease.row, error=message, sqlstate=cause.sqlstate or None)

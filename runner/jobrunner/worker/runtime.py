@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 from dataclasses import dataclass, field
 
-from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.db.queries.process import Kinds
+from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.db.shared import SharedSessions
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Leases

@@ -6,7 +6,7 @@ import threading
 
 import psycopg
 
-from jobrunner.db.backoff import Backoff, OutageTracker
+from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.db.session import Session
 from jobrunner.worker.config import RunnerConfig
 

@@ -19,8 +19,8 @@ from jobrunner.db.queries.operator import stop_job
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.errors import LeaseLost
+from jobrunner.execution.completion_retry import CompletionRetry
 from jobrunner.execution.outcome import DONE
-from jobrunner.execution.refusals import Refusals
 from jobrunner.worker.commit.transaction import Committed, commit
 from jobrunner.worker.leases import Lease
 from runnerkit import eventually, said
@@ -49,8 +49,8 @@ def claimed(conn: Connection, session: Session) -> Lease:
 
 
 def commit_with(session: Session, lease: Lease) -> None:
-    refusals = Refusals(pytest.fail, threading.Event())
-    assert isinstance(commit(session, {lease: DONE}, [], idle_seconds=10, refusals=refusals), Committed)
+    retry = CompletionRetry(pytest.fail, threading.Event())
+    assert isinstance(commit(session, {lease: DONE}, [], idle_seconds=10, retry=retry), Committed)
 
 
 def ask(text: Any) -> Call[Any]:

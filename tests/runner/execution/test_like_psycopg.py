@@ -194,7 +194,7 @@ def outcome(db, errors):
 @pytest.fixture
 def db(fresh_dsn, connect, monkeypatch):
     monkeypatch.setenv("PGTZ", TIME_ZONE)
-    monkeypatch.setattr(committer, "PATIENCE_SECONDS", 600)  # so that jobs share their commits on any machine
+    monkeypatch.setattr(committer, "QUICK_TIMEOUT_SECONDS", 600)  # so that jobs share their commits on any machine
     monkeypatch.setattr(committer, "SLOW_SECONDS", 600)
     db = connect(dsn=fresh_dsn)
     db.execute(SCHEMA)

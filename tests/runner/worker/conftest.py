@@ -12,7 +12,7 @@ from jobrunner.worker.background.announcer import Announcer
 from jobrunner.worker.leases import Lease
 from jobrunner.worker.run.watchdog import Watchdog
 
-PATIENCE_SECONDS = 20.0  # less than Serving.end waits
+TIMEOUT_SECONDS = 20.0  # less than Serving.end waits
 
 
 @pytest.fixture
@@ -42,5 +42,5 @@ def frequent_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
 def patient_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a stopping runner wait for the database to store its holds and releases."""
     hold = Announcer.hold_stuck_jobs
-    monkeypatch.setattr(Announcer, "hold_stuck_jobs", lambda self, _: hold(self, PATIENCE_SECONDS))
-    monkeypatch.setattr(runner, "RELEASE_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr(Announcer, "hold_stuck_jobs", lambda self, _: hold(self, TIMEOUT_SECONDS))
+    monkeypatch.setattr(runner, "RELEASE_SECONDS", TIMEOUT_SECONDS)

@@ -55,7 +55,7 @@ def one_group(monkeypatch):
         monkeypatch.setattr(committer.Committer, "submit", submit_together)
         monkeypatch.setattr(committer, "sleep", lambda seconds: complete.wait())
         if patient:
-            monkeypatch.setattr(committer, "PATIENCE_SECONDS", 600)
+            monkeypatch.setattr(committer, "QUICK_TIMEOUT_SECONDS", 600)
             monkeypatch.setattr(committer, "SLOW_SECONDS", 600)
 
     return gather
@@ -380,7 +380,7 @@ def test_read_only_server_costs_no_attempt(conn, dsn, lines, monkeypatch, alone)
 
 
 def test_statement_keeps_its_place_in_the_queue_of_a_lock(conn, dsn, connect, monkeypatch):
-    """Its wait outlasts several of the turns that it would get on a thread that is not patient."""
+    """Its wait outlasts several of the turns that it would get on a thread with a lock timeout."""
     monkeypatch.setattr(committer.Committer, "_commit", committer.Committer._separate)
     monkeypatch.setattr(lone_commits, "FIRST_LOCK_SECONDS", 0.01)
     waited = "select count(*) from pg_locks where not granted and waitstart < now() - interval '0.3 s'"

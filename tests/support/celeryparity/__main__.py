@@ -12,7 +12,7 @@ from time import monotonic, sleep
 from celery import chord
 from psycopg.conninfo import conninfo_to_dict
 
-from celeryparity.scenarios import PATIENCE_SECONDS, PROCESSES, SCENARIOS, STAGES, UNSENT
+from celeryparity.scenarios import PROCESSES, SCENARIOS, STAGES, TIMEOUT_SECONDS, UNSENT
 from celeryparity.site import REDIS, app, note, noted
 from chaos.proxy import Gate, Proxy
 
@@ -20,7 +20,7 @@ QUEUES = "celery,mail,named_by_the_worker"
 
 
 def eventually(condition, what):
-    deadline = monotonic() + PATIENCE_SECONDS
+    deadline = monotonic() + TIMEOUT_SECONDS
     while not condition():
         assert monotonic() < deadline, f"waited in vain for {what}"
         sleep(0.1)
@@ -69,7 +69,7 @@ class Play:
 
     def stop_worker(self):
         self.worker.terminate()
-        assert self.worker.wait(PATIENCE_SECONDS) == 0
+        assert self.worker.wait(TIMEOUT_SECONDS) == 0
 
     @contextmanager
     def losing_an_answer(self, after):
@@ -78,7 +78,7 @@ class Play:
             self.proxy.arm(gate)
         yield
         if self.proxy:
-            assert gate.reached.wait(PATIENCE_SECONDS)
+            assert gate.reached.wait(TIMEOUT_SECONDS)
             self.proxy.cut()
 
     def perform(self):

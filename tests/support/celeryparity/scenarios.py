@@ -19,7 +19,7 @@ SCENARIOS = {}
 # The scenarios of a stage run together. Once Celery has sent a child a signal, it takes its crash for a revocation.
 STAGES = ("first", "rate", "signals", "state", "backlog", "lost retry", "lost chain", "last")
 UNSENT = "PENDING None"
-PATIENCE_SECONDS = 90
+TIMEOUT_SECONDS = 90
 PROCESSES = 3
 BACKLOG = 120  # more than Celery's worker prefetches
 LIMIT_SECONDS = 3  # in which a task gets from its start to its first statement, even on a busy machine
@@ -140,7 +140,7 @@ def revoked_before_it_is_sent(s):
 def revoked_while_it_runs(s):
     s.a("wait", s.id("go"), "on").delay()
     s.wait_for("a", "started")
-    s.control.revoke(s.id("a"), reply=True, limit=1, timeout=PATIENCE_SECONDS)
+    s.control.revoke(s.id("a"), reply=True, limit=1, timeout=TIMEOUT_SECONDS)
     assert s.state("a") == "PENDING"
     s.note("go", "on")
 

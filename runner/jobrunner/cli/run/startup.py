@@ -12,10 +12,10 @@ import psycopg
 
 from jobrunner.cli.discovery import handlers_here
 from jobrunner.cli.run.signals import RELOADING
-from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import job_kind_settings, restore_seed_rows
 from jobrunner.db.queries.producer import kinds_with_due_jobs
+from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.db.session import Session
 from jobrunner.deploy.registration import register_at_start
 from jobrunner.job import Handler

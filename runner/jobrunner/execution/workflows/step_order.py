@@ -37,13 +37,13 @@ class End(NamedTuple):
     """The end of a call, as a wait's note has it.
 
     Attributes:
-        patience_seconds: How late in their race the call that ended before this one began. None if they did not race.
+        lag_seconds: How late in their race the call that ended before this one began. None if they did not race.
         gap_seconds: The time between their ends.
     """
 
     name: str
     number: int
-    patience_seconds: float | None
+    lag_seconds: float | None
     gap_seconds: float
 
 
@@ -129,7 +129,7 @@ class StepOrder:
 
     def end(self, turn: Turn) -> None:
         """Do the same in a thread. There, only time can let the handler see one end before the next."""
-        if turn.rank[0] == RECORDED and self._recorded[turn.rank[1]].patience_seconds is not None:
+        if turn.rank[0] == RECORDED and self._recorded[turn.rank[1]].lag_seconds is not None:
             while self._must_wait(turn):
                 sleep(POLL_SECONDS)
             sleep(min(self._recorded[turn.rank[1]].gap_seconds, THREAD_GAP_SECONDS))
@@ -165,11 +165,11 @@ class StepOrder:
         """Whether the call has lost a race against one that has not ended yet in this run."""
         if turn.rank[0] != RECORDED:
             return False
-        patience_seconds = self._recorded[turn.rank[1]].patience_seconds
-        if patience_seconds is None or self._recorded[turn.rank[1] - 1][:2] in self._passed:
+        lag_seconds = self._recorded[turn.rank[1]].lag_seconds
+        if lag_seconds is None or self._recorded[turn.rank[1] - 1][:2] in self._passed:
             return False
         turn.polls += 1
-        if monotonic() < turn.began_at + 2 * patience_seconds or (turn.polls <= POLLS and not self._is_edited):
+        if monotonic() < turn.began_at + 2 * lag_seconds or (turn.polls <= POLLS and not self._is_edited):
             return True
         self._is_edited = True
         return False
@@ -189,5 +189,5 @@ class StepOrder:
             return End(*turn.call, None, 0)
         self._has_raced = True
         previous, ended_at = self._last
-        patience_seconds = round(previous.race_seconds, 3) if self._new else None
-        return End(*turn.call, patience_seconds, round(now - ended_at, 3))
+        lag_seconds = round(previous.race_seconds, 3) if self._new else None
+        return End(*turn.call, lag_seconds, round(now - ended_at, 3))

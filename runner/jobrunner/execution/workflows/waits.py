@@ -22,7 +22,7 @@ from jobrunner.payload.decoding import Decoder, Mismatch
 from jobrunner.settings import interval_text
 
 # The SQLSTATEs with which mdm.open_waits refuses its arguments; 22 is a value that the server cannot read.
-REFUSALS: Final = (UNKNOWN_KIND, BAD_ARGUMENT, NOT_ALLOWED, "22")
+BAD_WAIT_SQLSTATES: Final = (UNKNOWN_KIND, BAD_ARGUMENT, NOT_ALLOWED, "22")
 # The database has this rule as well, but could apply it only after a step's function has run.
 NAME_BYTES: Final = 200
 UNTIL: Final = ("all", "first", "failure")

@@ -12,8 +12,8 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.queries.process import announce_runner, report_connections
+from jobrunner.db.reconnect import OutageTracker
 from jobrunner.db.session import Session
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Lease, Leases

@@ -14,10 +14,10 @@ from typing import Final
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.queries.process import Kinds, job_kind_settings, rate_limits, sign_off
 from jobrunner.db.queries.supervisor import revoked_leases
 from jobrunner.db.queries.worker import extend_jobs, lease_states, save_step
+from jobrunner.db.reconnect import OutageTracker
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
 from jobrunner.launcher import reworded
@@ -26,7 +26,7 @@ from jobrunner.worker.background.announcer import Announcer
 from jobrunner.worker.background.presence import Presence
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Finish, Lease, Leases, keys
-from jobrunner.worker.local_rates import RateLimits
+from jobrunner.worker.local_rates import LocalRates
 from jobrunner.worker.reporter import Reporter
 from jobrunner.worker.run.workers import Workers
 from jobrunner.worker.service import Service
@@ -48,7 +48,7 @@ class Heartbeat(Service):
         kinds: Kinds,
         leases: Leases,
         workers: Workers,
-        limits: RateLimits,
+        limits: LocalRates,
         reporter: Reporter,
         outages: OutageTracker,
     ) -> None:

@@ -13,10 +13,10 @@ from contextlib import closing
 from time import monotonic
 from typing import Final
 
-from jobrunner.db.backoff import OutageTracker
 from jobrunner.db.queries.maintenance import cleanup_step, expire_jobs, recover_stale_jobs
 from jobrunner.db.queries.process import Kinds
 from jobrunner.db.queries.supervisor import describe_job
+from jobrunner.db.reconnect import OutageTracker
 from jobrunner.db.session import Session
 from jobrunner.logs import event
 from jobrunner.worker.config import RunnerConfig

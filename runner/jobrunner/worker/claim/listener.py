@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import psycopg
 
-from jobrunner.db.backoff import Backoff, OutageTracker
 from jobrunner.db.queries.process import listen, notify
+from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.db.session import Session
 from jobrunner.logs import event
 from jobrunner.platforms import wait_for_sockets

@@ -51,9 +51,9 @@ class QueueTurns:
         claims = []
         for kinds in [list(group) for _, group in groupby(later, self._position)]:
             # Share the free workers too, or one queue could fill them all with long jobs.
-            rivals = {places[kind].turn for kind in later if priorities[kind] == priorities[kinds[0]]}
+            tied_queues = {places[kind].turn for kind in later if priorities[kind] == priorities[kinds[0]]}
             later = later[len(kinds) :]
-            claims.append(Claim(ceil(size / len(rivals)), frozenset(later)))
+            claims.append(Claim(ceil(size / len(tied_queues)), frozenset(later)))
         return claims or [Claim(size)]
 
     def served(self, rows: Sequence[ClaimedRow]) -> None:

@@ -12,9 +12,9 @@ from typing import Final
 import psycopg
 from psycopg.errors import LockNotAvailable, QueryCanceled
 
-from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import first_line
 from jobrunner.db.queries.maintenance import run_schedules
+from jobrunner.db.reconnect import is_transient
 from jobrunner.db.session import Session
 from jobrunner.logs import event
 

@@ -16,12 +16,12 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import is_transient
 from jobrunner.db.connect_failures import is_login_refused
 from jobrunner.db.libpq import CancelIgnored
 from jobrunner.db.queries.worker import extend_jobs
+from jobrunner.db.reconnect import is_transient
 from jobrunner.worker.commit.completer import GATHER_SECONDS, GATHERED_ENOUGH, SLOW, Completer
-from jobrunner.worker.commit.lone_commits import IDLE_SECONDS, PATIENCE_SECONDS, LoneCommits, Uncommitted
+from jobrunner.worker.commit.lone_commits import IDLE_SECONDS, QUICK_TIMEOUT_SECONDS, LoneCommits, Uncommitted
 from jobrunner.worker.commit.switch_interval import needs_short_interval, short_interval
 from jobrunner.worker.commit.transaction import Cause, CommitFailure, Committed, commit
 from jobrunner.worker.leases import Finish, keys
@@ -175,13 +175,13 @@ class Committer(Service):
         began = monotonic()
         self.session.begin(idle_seconds, is_shared=len(group) > 1)
         round_trip_seconds = monotonic() - began
-        cancel_at = began + 2 * round_trip_seconds + PATIENCE_SECONDS
+        cancel_at = began + 2 * round_trip_seconds + QUICK_TIMEOUT_SECONDS
         return commit(
             self.session,
             {job.lease: job.outcome for job in group},
             [job.writes.statements for job in group],
             idle_seconds=idle_seconds,
-            lock_seconds=PATIENCE_SECONDS,
+            lock_seconds=QUICK_TIMEOUT_SECONDS,
             must_cancel=lambda: monotonic() > cancel_at,
         )
 

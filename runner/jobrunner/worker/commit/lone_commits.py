@@ -17,17 +17,17 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.db.backoff import Backoff, is_transient
 from jobrunner.db.call import first_line, lease_lost
 from jobrunner.db.connect_failures import is_login_refused
+from jobrunner.db.reconnect import Backoff, is_transient
 from jobrunner.db.session import Session
 from jobrunner.db.session_state import lock_limit
 from jobrunner.errors import UNKNOWN_KIND
 from jobrunner.execution.attempt import UNCOMMITTED
 from jobrunner.execution.bulk import TIMEOUT_CODE
+from jobrunner.execution.completion_retry import PAUSE_SECONDS, CompletionRetry
 from jobrunner.execution.outcome import Outcome, failed, outcome_of, released, write_failed
-from jobrunner.execution.refusals import PAUSE_SECONDS, Refusals
-from jobrunner.execution.workflows.waits import REFUSALS
+from jobrunner.execution.workflows.waits import BAD_WAIT_SQLSTATES
 from jobrunner.execution.writes import Writes
 from jobrunner.logs import event, job_event
 from jobrunner.worker.commit.completer import Completer, completion_refused, without_unreadable_steps
@@ -40,11 +40,11 @@ THREADS: Final = 8  # each has a connection
 SLOW_THREADS: Final = THREADS - 1  # may run slow transactions, so that quick ones never wait for those
 # These wait for a lock as long as it takes, and so keep their place in its queue. On the others, jobs take turns, so
 # that a table which stays locked cannot hold up the slow jobs of other tables. Each turn is twice as long as the last.
-PATIENT_THREADS: Final = SLOW_THREADS - 1
+UNTIMED_THREADS: Final = SLOW_THREADS - 1
 FIRST_LOCK_SECONDS: Final = 0.2
 LONGEST_PAUSE_SECONDS: Final = 2.0  # between turns; a completion waits for its job's row no longer than this either
 IDLE_SECONDS: Final = 5.0  # an idle thread closes its connection after this long
-PATIENCE_SECONDS: Final = 0.2  # statements that take longer are slow, and none is cancelled sooner
+QUICK_TIMEOUT_SECONDS: Final = 0.2  # statements that take longer are slow, and none is cancelled sooner
 WAITING: Final = "the answer to the commit of its wait was lost"
 MAX_TRANSIENT_ERRORS: Final = 3  # beyond that, the job's own statement is probably the cause
 
@@ -65,7 +65,7 @@ class PendingCommit:
 
     due_at: float
     job: Uncommitted = field(compare=False)
-    refusals: Refusals = field(compare=False)
+    retry: CompletionRetry = field(compare=False)
     spent_seconds: float = 0.0  # of the kind's timeout
     lock_seconds: float = FIRST_LOCK_SECONDS
     transient_errors: int = 0
@@ -84,7 +84,7 @@ class LoneCommits:
         self._quick: list[PendingCommit] = []  # two heaps of waiting jobs
         self._slow: list[PendingCommit] = []
         self._slow_sessions: set[Session] = set()  # those in a slow job's transaction
-        self._patient_sessions: set[Session] = set()  # those that do not limit their waits for locks
+        self._untimed_sessions: set[Session] = set()  # those that do not limit their waits for locks
         self._unused = list(self.sessions)
         self._count = 0  # waiting or in a transaction
         self._closed = False
@@ -95,7 +95,7 @@ class LoneCommits:
         return max(0, self._count - THREADS)
 
     def submit(self, job: Uncommitted) -> None:
-        refusals = Refusals(partial(note_refused, job.lease), self._runtime.stopping, holds_transaction=False)
+        retry = CompletionRetry(partial(note_refused, job.lease), self._runtime.stopping, holds_transaction=False)
         with self._changed:
             if self._unused and self._count >= THREADS - len(self._unused):
                 self._start_thread()
@@ -103,7 +103,7 @@ class LoneCommits:
                 self._completer.end(job.lease, released("the runner cannot start a thread"))
                 return
             self._count += 1
-            heapq.heappush(self._quick, PendingCommit(monotonic(), job, refusals))
+            heapq.heappush(self._quick, PendingCommit(monotonic(), job, retry))
             self._changed.notify()
 
     def report_lost(self, job: Uncommitted) -> None:
@@ -135,7 +135,7 @@ class LoneCommits:
                 )
             with self._changed:
                 self._slow_sessions.discard(session)
-                self._patient_sessions.discard(session)
+                self._untimed_sessions.discard(session)
                 if pause_seconds is None:
                     self._count -= 1
                 else:
@@ -154,13 +154,13 @@ class LoneCommits:
                     return heapq.heappop(self._slow)
                 if self._quick and self._quick[0].due_at <= due_at:
                     return heapq.heappop(self._quick)
-                self._changed.wait(PATIENCE_SECONDS)
+                self._changed.wait(QUICK_TIMEOUT_SECONDS)
             session.close()
             self._unused.append(session)
         return None
 
     def _admit(self, session: Session, sessions: set[Session], limit: int) -> bool:
-        """Add a session to the slow or the patient ones, if there is room."""
+        """Add a session to the slow or the untimed ones, if there is room."""
         with self._changed:
             if len(sessions) < limit:
                 sessions.add(session)
@@ -195,13 +195,13 @@ class LoneCommits:
         """Raises psycopg.Error if no transaction can begin, which is not the job's fault."""
         job = pending.job
         idle_seconds = self._runtime.kinds[job.lease.row.job_kind].stale_ttl_seconds
-        is_patient = self._admit(session, self._patient_sessions, PATIENT_THREADS)
-        session.begin(idle_seconds, *([] if is_patient else [lock_limit(pending.lock_seconds)]))
+        is_untimed = self._admit(session, self._untimed_sessions, UNTIMED_THREADS)
+        session.begin(idle_seconds, *([] if is_untimed else [lock_limit(pending.lock_seconds)]))
         began = monotonic()
 
         def must_cancel() -> bool:
             seconds = monotonic() - began
-            if seconds <= PATIENCE_SECONDS:
+            if seconds <= QUICK_TIMEOUT_SECONDS:
                 return False
             if not pending.is_slow:
                 pending.is_slow = True
@@ -261,10 +261,10 @@ class LoneCommits:
         if storable is not None:
             job.outcome = storable
             return 0.0
-        if job.outcome.waits is not None and (error.sqlstate or "").startswith(REFUSALS):
+        if job.outcome.waits is not None and (error.sqlstate or "").startswith(BAD_WAIT_SQLSTATES):
             return self._end(pending, _wait_refused(job.outcome, error))
-        pending.refusals.record(error)
-        if pending.refusals.is_exhausted:
+        pending.retry.record(error)
+        if pending.retry.is_exhausted:
             return self._end(pending, completion_refused(error))
         return PAUSE_SECONDS
 

@@ -15,18 +15,18 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
-from jobrunner.db.backoff import is_transient
 from jobrunner.db.call import Call
 from jobrunner.db.libpq import Statement
 from jobrunner.db.queries.worker import finish_job, finish_jobs_atomically, finish_or_wait
+from jobrunner.db.reconnect import is_transient
 from jobrunner.db.session import IS_READ_ONLY, READ_ONLY, CommitLost, Session
 from jobrunner.db.session_state import RUN_DEFERRED, completion_limits
 from jobrunner.errors import LEASE_LOST, PURGED_ITSELF
-from jobrunner.execution.refusals import Refusals
+from jobrunner.execution.completion_retry import CompletionRetry
 from jobrunner.worker.commit.completer import Batch, steps_of
 from jobrunner.worker.leases import Finish, keys
 
-LOCK_SECONDS: Final = 30.0  # how long a completion waits for its job's row, unless the caller is less patient
+LOCK_SECONDS: Final = 30.0  # how long a completion waits for its job's row, unless the caller sets a shorter timeout
 CONFLICTS: Final = ("55P03", "40P01")  # a lock timeout or a deadlock
 UNCERTAIN: Final = ("08", "57", "58")  # a COMMIT with such an error may have gone through
 
@@ -74,7 +74,7 @@ def commit(
     lock_seconds: float = LOCK_SECONDS,
     must_cancel: Callable[[], bool] = lambda: False,
     may_finish: Callable[[], bool] = lambda: True,
-    refusals: Refusals | None = None,
+    retry: CompletionRetry | None = None,
 ) -> Committed | CommitFailure:
     """Run recorded statements in the session's open transaction, finish the jobs and commit; or else roll back.
 
@@ -89,7 +89,7 @@ def commit(
         lock_seconds: How long the completion may wait for a lock.
         must_cancel: Cancels the recorded statements. Nothing later is cancelled: a commit may wait for a standby.
         may_finish: Asked between the recorded statements and the completion.
-        refusals: Repeats a refused completion within the transaction, for writes that cannot be sent again.
+        retry: Repeats a refused completion within the transaction, for writes that cannot be sent again.
     """
     result = _write(session, writes, must_cancel) if writes else Committed(0.0)
     if isinstance(result, Committed):
@@ -97,7 +97,7 @@ def commit(
         checks = () if writes else RUN_DEFERRED
         limits = completion_limits(idle_seconds=idle_seconds, lock_seconds=lock_seconds)
         if may_finish():
-            result = _finish(session, outcomes, checks, limits, refusals) or result
+            result = _finish(session, outcomes, checks, limits, retry) or result
         else:
             result = CommitFailure(Cause.LEASE_LOST, CommitLost("the job was revoked before its commit"))
     if isinstance(result, CommitFailure):
@@ -121,10 +121,10 @@ def _write(
 
 
 def _finish(
-    session: Session, outcomes: Batch, checks: Sequence[str], limits: Sequence[str], refusals: Refusals | None
+    session: Session, outcomes: Batch, checks: Sequence[str], limits: Sequence[str], retry: CompletionRetry | None
 ) -> CommitFailure | None:
     """Clean the session first: after a handler's SET ROLE, the completion might lack its privileges."""
-    opening = [*checks, *session.cleaning, *limits, *([SAVEPOINT] if refusals else [])]
+    opening = [*checks, *session.cleaning, *limits, *([SAVEPOINT] if retry else [])]
     completion = _completion(outcomes)
     unsent = [lease for lease in outcomes if lease.finish is Finish.NONE]
     for lease in unsent:
@@ -134,8 +134,8 @@ def _finish(
         failure is not None
         and failure.cause is Cause.REFUSED
         and session.status is not TransactionStatus.IDLE
-        and refusals is not None
-        and refusals.pause_after(failure.error)
+        and retry is not None
+        and retry.pause_after(failure.error)
     ):
         failure = _send(session, [ROLLBACK_TO_SAVEPOINT], completion)
     if failure is None:

@@ -73,13 +73,13 @@ class BulkJobContext(JobContext):
         alive = [job for job in self._jobs if not job.cancelled_at]
         transaction = self._take_back_connection()
         result = BulkResult(
-            own=[(job, self.excuse(failures[job.row.id])) for job in alive if job.row.id in failures],
+            own=[(job, self.release_if_not_at_fault(failures[job.row.id])) for job in alive if job.row.id in failures],
             others={job: call.success(job.row.id) for job in alive if job.row.id not in failures},
             may_split=transaction is not Transaction.ENDED,
         )
         has_writes = transaction is Transaction.OPEN or self.writes is not None
         if outcome.verdict is not Verdict.DONE:
-            result.failure = self.excuse(outcome)
+            result.failure = self.release_if_not_at_fault(outcome)
         elif has_writes and len(result.others) + len(failures) < len(self._jobs):
             result.must_repeat = True
         elif has_writes and result.others:
@@ -94,7 +94,7 @@ class BulkJobContext(JobContext):
             if must_begin:
                 self._retry(lambda: self._session.begin(self._ttl_seconds))
         except psycopg.Error as error:
-            result.failure = self.excuse(write_failed(error))
+            result.failure = self.release_if_not_at_fault(write_failed(error))
             return
         failure = self._commit(result.others)
         if failure is None:

@@ -120,7 +120,7 @@ class Executor:
         """Commit the job's transaction with its completion, or hand the job to the committer or the completer."""
         outcome = context.close(outcome)
         if outcome.error is not None:
-            outcome = context.excuse(outcome).in_attempt(lease.row.attempts, lease.row.max_attempts)
+            outcome = context.release_if_not_at_fault(outcome).in_attempt(lease.row.attempts, lease.row.max_attempts)
         if context.has_used_connection:
             take_over = cache(partial(self._take_over, lease))  # until then, its timeout can stop its statements
             outcome = context.settle(outcome, take_over)

@@ -118,14 +118,14 @@ class Watchdog:
             if delay.seconds < BLOCKED_SECONDS:
                 return  # too early to tell whose fault it is
             if seconds > limit or min(seconds, delay.seconds) > limit / 2:
-                lease.excused = True
+                lease.blocked_by_others = True
         if seconds > limit:
-            self._time_out(jobs, limit, excused=lease.excused)
+            self._time_out(jobs, limit, blocked_by_others=lease.blocked_by_others)
 
-    def _time_out(self, jobs: Sequence[Lease], limit: float, *, excused: bool) -> None:
+    def _time_out(self, jobs: Sequence[Lease], limit: float, *, blocked_by_others: bool) -> None:
         outcome = timed_out(limit, shares_call=len(jobs) > 1)
-        if excused:
+        if blocked_by_others:
             outcome = released("it timed out because other code blocked the event loop")
         cancelled = [job for job in jobs if self.cancel(job, outcome)]
-        if cancelled and not excused:
+        if cancelled and not blocked_by_others:
             job_event(logging.ERROR, "handler_timeout", cancelled[0].row, limit_seconds=limit)

@@ -8,8 +8,8 @@ from itertools import pairwise
 import psycopg
 import pytest
 
-from jobrunner.db import backoff as module
-from jobrunner.db.backoff import TRUSTED_SECONDS, Backoff, OutageTracker, is_transient
+from jobrunner.db import reconnect as module
+from jobrunner.db.reconnect import TRUSTED_SECONDS, Backoff, OutageTracker, is_transient
 from runnerkit import eventually, said
 
 

@@ -1,4 +1,4 @@
-"""Retries a completion that the database refuses, for example because a trigger on the audit log fails.
+"""Retries a completion that the database rejects, for example because a trigger on the audit log fails.
 
 The handler's work is done by then, so for a while it is better to try again than to run the handler again.
 """
@@ -20,8 +20,8 @@ PAUSE_SECONDS: Final = 0.5
 
 
 @dataclass(slots=True)
-class Refusals:
-    """The refusals of one attempt's completion.
+class CompletionRetry:
+    """Decides for how long one attempt's rejected completion is tried again.
 
     Attributes:
         report: Receives the first error.
@@ -37,7 +37,7 @@ class Refusals:
     first_at: float | None = None
 
     def record(self, error: Exception) -> None:
-        """Note a refusal. The first one starts the time limit."""
+        """Note a rejection. The first one starts the time limit."""
         if self.first_at is None:
             self.first_at = monotonic()
             self.report(error)
@@ -64,7 +64,7 @@ class Refusals:
         return True
 
     def _accept(self, error: Exception) -> bool:
-        if not server_error(error).is_refusal:
+        if not server_error(error).is_rejection:
             return False
         self.record(error)
         return not self.is_exhausted

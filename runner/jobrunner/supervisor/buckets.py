@@ -7,15 +7,15 @@ from collections.abc import Iterable, Mapping
 from itertools import chain
 
 from jobrunner.db.queries.process import RateLimit
-from jobrunner.worker.local_rates import Cap, RateLimits
+from jobrunner.worker.local_rates import Cap, LocalRates
 
 
-class SharedLimits:
+class SupervisorBuckets:
     """Caps hold across databases. A tenant's rate belongs to the database that defines it."""
 
     def __init__(self, caps: Mapping[str, Cap]) -> None:
         self._lock = threading.Lock()
-        self._buckets = RateLimits(caps)
+        self._buckets = LocalRates(caps)
         self._rates: dict[str | None, list[RateLimit]] = {}
 
     def configure(self, database: str | None, limits: Iterable[RateLimit]) -> None:

@@ -18,12 +18,12 @@ from jobrunner.logs import event
 from jobrunner.worker.config import Mode
 from jobrunner.worker.reporter import Totals
 
-PATIENCE_SECONDS: Final = 30.0
+TIMEOUT_SECONDS: Final = 30.0
 LOOK_SECONDS: Final = 1.0  # between two readings of the cool-downs
 CLOCK_SECONDS: Final = 0.5  # a claim and a reading may disagree by this much about the same time
 
 
-class DrainPatience:
+class DrainTimeout:
     """Used only by the fetcher's thread."""
 
     def __init__(self, mode: Mode, session: Session, totals: Totals) -> None:
@@ -32,7 +32,7 @@ class DrainPatience:
         self._totals = totals
         self._cool_downs: list[Any] = []
         self._read_at = -inf
-        self._ends_at = inf  # of the patience
+        self._ends_at = inf  # when --drain stops waiting
         self._ran = 0
         self._logged: set[str] = set()
 
@@ -59,10 +59,10 @@ class DrainPatience:
             self._ran = self._totals.ran
             self._ends_at = inf
         if self._cool_downs:
-            self._ends_at = min(self._ends_at, now + PATIENCE_SECONDS)
+            self._ends_at = min(self._ends_at, now + TIMEOUT_SECONDS)
 
     def _cause_of(self, kind: str, due_at: float) -> Any:
-        """Return the cool-down that a kind's next job waits for, if it outlasts the patience. Otherwise None."""
+        """Return the cool-down that a kind's next job waits for, if it outlasts the timeout. Otherwise None."""
         for each in self._cool_downs:
             if kind in each.job_kinds and self._ends_at < self._read_at + each.seconds_left <= due_at + CLOCK_SECONDS:
                 return each
