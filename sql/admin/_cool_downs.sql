@@ -1,6 +1,6 @@
 -- Ends cool-downs for an operator. The rows stay with an earlier end, so that the jobs resume without a burst. The
 -- delays of refused jobs outlast their cool-downs, so they end even if none is in force. Writes aa_job_cool_down,
--- aa_job_wake_up, and what _end_refusal_delays writes.
+-- aa_job_wake_up, and what _end_throttling_delays writes.
 
 create or replace function mdm._is_selected_scope(
   p_per_tenant boolean,
@@ -108,10 +108,10 @@ begin
         'planned_end', v_ended.ends_at));
   end loop;
 
-  v_delays := mdm._end_refusal_delays(array(
+  v_delays := mdm._end_throttling_delays(array(
     select r
     from mdm.aa_job_kind k
-    cross join lateral mdm._delayed_refusals(k.job_kind, c_now) r
+    cross join lateral mdm._throttling_delays(k.job_kind, c_now) r
     where array[k.job_kind, k.shared_limit] && v_names
       and mdm._is_selected_key(r.lock_key, p_per_tenant, p_lock_key)
       and mdm._is_selected_scope(

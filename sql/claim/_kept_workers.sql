@@ -13,7 +13,7 @@
 -- Rejected: keeping a slot until the worker is back idles the limit. Keeping the worker until the member has no more
 -- jobs lets a backlog under a low rate stop all other kinds.
 
-create or replace function mdm._members_with_rivals(p_kinds mdm.aa_job_kind[], p_served_kinds text[])
+create or replace function mdm._members_of_partly_served_limits(p_kinds mdm.aa_job_kind[], p_served_kinds text[])
 returns mdm.aa_job_kind[]
 language plpgsql
 stable
@@ -30,7 +30,7 @@ begin
 end
 $$;
 
-comment on function mdm._members_with_rivals(mdm.aa_job_kind[], text[]) is
+comment on function mdm._members_of_partly_served_limits(mdm.aa_job_kind[], text[]) is
   'Those of a claim''s kinds that share a limit with a kind that it does not serve; NULL = none. Private.';
 
 -- The setting has the epoch at which this session's claim filled up without a job of the limit, or Infinity if its last

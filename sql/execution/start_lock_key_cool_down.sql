@@ -17,7 +17,7 @@ set jit = off
 as $$
 begin
   perform mdm.require_isolation();
-  return mdm._refuse_job(p_job_id, p_lease_no, p_delay, p_reason, 'key');
+  return mdm._throttle_job(p_job_id, p_lease_no, p_delay, p_reason, 'key');
 end
 $$;
 

@@ -46,7 +46,8 @@ $$;
 comment on function mdm._describe_cool_down(mdm.aa_job_cool_down, mdm.aa_job_kind, text) is
   'A sentence with the scope of a cool-down, p_state, and its reason if the login may see that. Private.';
 
--- The jobs that have piled up need a while to drain, so the excuse outlasts the series by its own length.
+-- The jobs that have piled up need a while to drain. So a series of cool-downs still explains a wait after its end, for
+-- as long as the series itself has lasted.
 create or replace function mdm._has_waited_for_cool_down(p_job mdm.aa_job, p_warn_after interval)
 returns boolean
 language plpgsql

@@ -220,7 +220,7 @@ comment on function mdm._peak_running(mdm.aa_job, text, text[], timestamptz) is
   'those that are running or were done after p_since. Private.';
 
 -- Between two jobs, a lock key, slot or token is free for a moment, which for pg_cron can be a minute or two. That
--- excuses a wait only if the limit was in full use just before. A parked or woken job has met its limit for certain.
+-- explains a wait only if the limit was in full use just before. A parked or woken job has met its limit for certain.
 create or replace function mdm._was_at_limit(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
 returns boolean
 language plpgsql
@@ -235,7 +235,7 @@ begin
   return p_job.due_at is not null
     or exists (
       select
-      from mdm._buckets_of(p_job) m
+      from mdm._possible_buckets_of(p_job) m
       cross join lateral mdm._rate_of(m.of_limit, m.scope, p_job.tenant_id) r
       cross join lateral mdm._bucket(m.of_limit, m.scope, p_job.tenant_id) b
       where mdm._is_rate_reached(m.of_limit, m.scope, p_job.tenant_id)
@@ -269,7 +269,7 @@ begin
           when 'tenant' then mdm._tenant_limit(p_job.tenant_id, m.owner)
           else mdm._kind_limit(m.owner)
         end
-      from mdm._buckets_of(p_job) m
+      from mdm._possible_buckets_of(p_job) m
       order by not mdm._is_rate_reached(m.of_limit, m.scope, p_job.tenant_id),
         (mdm._rate_of(m.of_limit, m.scope, p_job.tenant_id)).o_per_second, m.scope <> 'kind'
       limit 1);

@@ -178,7 +178,7 @@ begin
         'the rate of the lock key %3$s in the shared limit %2$s is %1$s'),
       ('tenant', 'the rate of its tenant and kind is %s', 'the rate of its tenant in the shared limit %2$s is %1$s'),
       ('kind', 'max_rate of its kind is %s', 'max_rate of the shared limit %2$s is %1$s')) s (scope, own, shared)
-    join mdm._buckets_of(p_job) m on m.scope = s.scope
+    join mdm._possible_buckets_of(p_job) m on m.scope = s.scope
     cross join lateral mdm._rate_of(m.of_limit, s.scope, p_job.tenant_id) r
     cross join lateral mdm._bucket(m.of_limit, s.scope, p_job.tenant_id) b
     where coalesce(p_job.due_at, p_job.available_at) <= clock_timestamp()
@@ -324,15 +324,15 @@ stable
 parallel safe
 as $$
 declare
-  c_refusal constant mdm.aa_job_refusal := (select r from mdm.aa_job_refusal r where r.job_id = p_job.id);
+  c_throttling constant mdm.aa_job_refusal := (select r from mdm.aa_job_refusal r where r.job_id = p_job.id);
 begin
   return query select o.*, null::timestamptz from mdm._wait_obstacles(p_job) o;
   if not found and p_job.available_at > clock_timestamp() and p_job.due_at is null then
     return query select 'not due'::text,
       case
-        when c_refusal.delayed_until = p_job.available_at
+        when c_throttling.delayed_until = p_job.available_at
           then format('refused %s, so other jobs go first: %s',
-            case c_refusal.refusals when 1 then 'again' else c_refusal.refusals || ' times in a row' end,
+            case c_throttling.refusals when 1 then 'again' else c_throttling.refusals || ' times in a row' end,
             p_job.last_error)
         when p_job.attempts > 0 then format('waiting to retry after attempt %s of %s: %s',
           p_job.attempts, p_job.max_attempts, p_job.last_error)

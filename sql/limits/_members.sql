@@ -151,7 +151,7 @@ begin
       from unnest(p_ids, p_shared_frees) c (id, shared_free)
       cross join lateral (select a.* from mdm.aa_job a where a.id = c.id offset 0) j
       cross join lateral (select a.shared_limit from mdm.aa_job_kind a where a.job_kind = j.job_kind offset 0) k),
-    rival as materialized (
+    served_elsewhere as materialized (
       select s.*
       from mdm._served_members(array(
         select n.name
@@ -164,7 +164,7 @@ begin
       when j.has_waited then 0
       else (
         select count(distinct w.id)
-        from rival r
+        from served_elsewhere r
         cross join lateral mdm._first_waiting_jobs(j.tenant_id, array[r.job_kind]) w
         where r.shared_limit = j.shared_limit
           and (r.tenant_ids is null or j.tenant_id = any (r.tenant_ids))

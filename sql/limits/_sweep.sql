@@ -167,19 +167,19 @@ comment on function mdm._pause_sweeps(interval, boolean, bigint, text) is
 
 -- Reads the shared pause and position, and tries to lock their row once the pause is over. Runners that received the
 -- same notification claim at the same moment, and the lock lets only one of them do the next piece. The lock is not
--- needed if the pause ended more than c_patience ago, so a claim whose transaction stays open cannot stop all sweeps. A
+-- needed if the pause ended more than c_grace ago, so a claim whose transaction stays open cannot stop all sweeps. A
 -- bound login also observes the pause of the unbound ones (binding 0), because their sweeps cover its jobs too.
 create or replace function mdm._try_lock_sweep(p_binding bigint, out o_may_sweep boolean, out o_resume_after text)
 returns record
 language plpgsql
 as $$
 declare
-  c_patience constant interval := interval '2 seconds';
+  c_grace constant interval := interval '2 seconds';
   c_own constant mdm.aa_job_sweep := mdm._sweep_position(p_binding);
   c_paused_until constant timestamptz := greatest(c_own.paused_until,
     case when p_binding <> 0 then (mdm._sweep_position(0)).paused_until end);
   c_now constant timestamptz := clock_timestamp();
-  c_is_recent constant boolean := (c_own.paused_until >= c_now - c_patience) is true;
+  c_is_recent constant boolean := (c_own.paused_until >= c_now - c_grace) is true;
 begin
   o_resume_after := c_own.resume_after;
   o_may_sweep := (c_paused_until > c_now) is not true;

@@ -1,6 +1,6 @@
 -- Rates as operators see them.
 
-create or replace function mdm._buckets_of(p_job mdm.aa_job)
+create or replace function mdm._possible_buckets_of(p_job mdm.aa_job)
 returns table (of_limit mdm._limit, scope text, owner text)
 language plpgsql
 stable
@@ -18,7 +18,7 @@ begin
 end
 $$;
 
-comment on function mdm._buckets_of(mdm.aa_job) is
+comment on function mdm._possible_buckets_of(mdm.aa_job) is
   'The buckets from which a job would need a token if they had a rate, each with its kind or shared limit. Private.';
 
 -- A bucket that is in full use still has a few tokens for moments, so this is not the same as being empty.

@@ -1,6 +1,6 @@
 -- Finds the jobs that keep returning to the queue without using an attempt.
 
--- No index covers releases, so this checks only the start of the backlog, and the refused jobs that are delayed.
+-- No index covers releases, so this checks only the start of the backlog, and the throttled jobs that are delayed.
 create or replace function mdm._often_released_jobs(p_job_kind text)
 returns table (id bigint, releases int, last_error text)
 language plpgsql
@@ -22,7 +22,7 @@ begin
       limit c_sampled)
       union all
       (select j.*
-      from mdm._delayed_refusals(p_job_kind, c_now) r
+      from mdm._throttling_delays(p_job_kind, c_now) r
       cross join lateral (select a.id, a.releases, a.last_error from mdm.aa_job a where a.id = r.job_id offset 0) j
       limit c_sampled)) n
     where n.releases > c_often;

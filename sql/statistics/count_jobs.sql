@@ -72,4 +72,4 @@ comment on function mdm.count_jobs(text, text, int) is
   'Counts the jobs of a kind, up to p_limit (NULL means no limit). p_place is due, waiting (due, but blocked by a lock '
   'key or concurrency limit), later, resumable (a workflow or batch callback whose wait may be over, until a runner '
   'has checked it; at most 10,000 over all kinds), running, done, failed, dlq, or restless (released more than ten '
-  'times, among the first 1,000 pending jobs and those delayed by refusals). Raises MJ005 for any other value.';
+  'times, among the first 1,000 pending jobs and those delayed by throttling). Raises MJ005 for any other value.';

@@ -529,7 +529,7 @@ def test_unreached_limit_does_not_suppress_the_warning(conn, connect, monitor, l
 
 
 @pytest.mark.parametrize("limit", ["max_running", "max_running_per_tenant", "max_rate"])
-def test_limit_excuses_a_wait_only_while_it_is_in_full_use(conn, monitor, limit):
+def test_limit_explains_a_wait_only_while_it_is_in_full_use(conn, monitor, limit):
     make_kind(conn, KIND, **{limit: "1/m" if limit == "max_rate" else 3})
     for _ in range(9):
         enqueue(conn, KIND)

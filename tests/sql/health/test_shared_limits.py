@@ -223,7 +223,7 @@ def test_backlog_that_waits_out_a_cool_down_raises_no_alarm(conn, monitor, per_t
     assert incidents(monitor) != []
 
 
-def test_short_cool_down_does_not_excuse_a_long_wait(conn, monitor):
+def test_short_cool_down_does_not_explain_a_long_wait(conn, monitor):
     fill(conn, KIND, 3)
     wait(conn, 20)
     cool_down(conn, claim_one(conn, KIND), delay="5 seconds")

@@ -52,10 +52,10 @@ def jobs_of(conn, name):
 
 
 @pytest.mark.parametrize("cron", ["0 9 * * *", "@daily", "0 * * * *", "1d"])
-@pytest.mark.parametrize("late", ["10s", "1s"], ids=["as old as the crowd", "newer"])
-def test_frequent_schedule_fires_in_the_first_turns_of_a_crowd(conn, cron, late):
+@pytest.mark.parametrize("late", ["10s", "1s"], ids=["as old as the burst", "newer"])
+def test_frequent_schedule_fires_in_the_first_turns_of_a_burst(conn, cron, late):
     with conn.transaction():
-        add(conn, "crowd", cron, 10, late="10s")
+        add(conn, "burst", cron, 10, late="10s")
         add(conn, "frequent", "5s", late=late)
     fire_all(conn)
     assert "frequent1" in value(conn, "select array_agg(name order by last_job_id) from mdm.aa_job_schedule")[:2]
@@ -63,7 +63,7 @@ def test_frequent_schedule_fires_in_the_first_turns_of_a_crowd(conn, cron, late)
 
 def test_shortest_call_fires_the_oldest_schedule_and_a_frequent_one(conn):
     add(conn, "frequent", "1s", 10, late="30s")
-    add(conn, "crowd", count=10)
+    add(conn, "burst", count=10)
     add(conn, "oldest", late="10s")
     fire_briefly(conn)
     assert jobs_of(conn, "oldest") == 1
@@ -74,18 +74,18 @@ def test_shortest_call_fires_the_oldest_schedule_and_a_frequent_one(conn):
 def test_skip_drops_no_run_while_others_are_being_fired(conn, has_old_snapshot):
     if has_old_snapshot:
         report_old_snapshot(conn)
-    add(conn, "crowd", count=20)
+    add(conn, "burst", count=20)
     stay_busy(conn)
-    assert jobs_of(conn, "crowd") < 20
+    assert jobs_of(conn, "burst") < 20
     assert value(conn, BACKLOGS) == 1
     fire_all(conn)
-    assert jobs_of(conn, "crowd") == 20
+    assert jobs_of(conn, "burst") == 20
     assert value(conn, BACKLOGS) == 0
 
 
 @pytest.mark.parametrize("missed", ["skip", "once"])
 def test_backlog_that_outlasts_the_interval_loses_no_run(conn, missed):
-    add(conn, "crowd", count=20)
+    add(conn, "burst", count=20)
     stay_busy(conn)
     add(conn, "frequent", "1m", late="3m", missed=missed)
     conn.execute("select mdm.announce_runner('runner', '{reindex}')")
@@ -94,24 +94,24 @@ def test_backlog_that_outlasts_the_interval_loses_no_run(conn, missed):
 
 
 def test_skip_drops_the_runs_of_the_downtime_before_a_backlog(conn):
-    add(conn, "crowd", count=20, late="5m")
+    add(conn, "burst", count=20, late="5m")
     stay_busy(conn)
     fire_all(conn)
-    assert jobs_of(conn, "crowd") == 0
+    assert jobs_of(conn, "burst") == 0
 
 
 def test_backlog_that_nobody_works_on_becomes_downtime(conn):
-    add(conn, "crowd", count=20)
+    add(conn, "burst", count=20)
     fire_briefly(conn)
-    fired = jobs_of(conn, "crowd")
+    fired = jobs_of(conn, "burst")
     pass_time(conn, "3m")
     stay_busy(conn)
     fire_all(conn)
-    assert jobs_of(conn, "crowd") == fired
+    assert jobs_of(conn, "burst") == fired
 
 
-def test_backlog_does_not_excuse_a_run_that_has_waited_for_a_worker_or_a_repair(conn):
-    add(conn, "crowd", count=20)
+def test_backlog_does_not_save_a_run_that_has_waited_for_a_worker_or_a_repair(conn):
+    add(conn, "burst", count=20)
     stay_busy(conn)
     add(conn, "woken", late="2m")
     conn.execute("update mdm.aa_job_schedule set due_at = now() where name = 'woken1'")
@@ -133,7 +133,7 @@ def test_backlog_of_a_bound_worker_covers_only_its_tenants(conn, connect):
 
 @pytest.mark.parametrize("cron", [YEARLY, "3650d"])
 def test_workers_share_a_backlog_without_waiting_for_each_other(conn, connect, cron):
-    add(conn, "crowd", cron, 20)
+    add(conn, "burst", cron, 20)
     stay_busy(conn)
     other = connect()
     conn.execute("set lock_timeout = '5s'")
@@ -142,4 +142,4 @@ def test_workers_share_a_backlog_without_waiting_for_each_other(conn, connect, c
         other.execute("select from mdm.aa_job_schedule where last_job_id is null order by id limit 3 for update")
         fire_briefly(conn)
     fire_all(conn)
-    assert jobs_of(conn, "crowd") == 20
+    assert jobs_of(conn, "burst") == 20

@@ -1,8 +1,8 @@
--- Finds and ends the delays of jobs that a provider has refused repeatedly. execution/_refusals.sql explains and sets
+-- Finds and ends the delays of jobs that a provider has refused repeatedly. execution/_throttling.sql explains and sets
 -- them. Writes aa_job and aa_job_refusal.
 
 -- A delay is void if anything else has changed the job's time since, such as run_job_now. Inlined, like the next.
-create or replace function mdm._delayed_refusals(p_job_kind text, p_now timestamptz)
+create or replace function mdm._throttling_delays(p_job_kind text, p_now timestamptz)
 returns setof mdm.aa_job_refusal
 language sql
 stable
@@ -15,7 +15,7 @@ as $$
     and (select j.status = 'pending' and j.available_at = r.delayed_until from mdm.aa_job j where j.id = r.job_id);
 $$;
 
-comment on function mdm._delayed_refusals(text, timestamptz) is
+comment on function mdm._throttling_delays(text, timestamptz) is
   'The refusals of a kind''s jobs that are waiting out a delay of their own. Private.';
 
 create or replace function mdm._recently_done_jobs(p_limit_name text, p_since timestamptz)
@@ -38,7 +38,7 @@ comment on function mdm._recently_done_jobs(text, timestamptz) is
   'The jobs of a kind or shared limit that were done after p_since: the latest 1,000 of each member. Private.';
 
 -- A row of aa_job_refusal changes only under its job's lock, so this never waits.
-create or replace function mdm._end_refusal_delays(p_refusals mdm.aa_job_refusal[])
+create or replace function mdm._end_throttling_delays(p_throttlings mdm.aa_job_refusal[])
 returns int
 language plpgsql
 set enable_seqscan = off
@@ -53,7 +53,7 @@ declare
 begin
   select array_agg(r.job_id), array_agg(distinct r.job_kind)
   into v_ids, v_kinds
-  from unnest(p_refusals) r
+  from unnest(p_throttlings) r
   cross join lateral (
     select
     from mdm.aa_job j
@@ -70,7 +70,7 @@ begin
 end
 $$;
 
-comment on function mdm._end_refusal_delays(mdm.aa_job_refusal[]) is
+comment on function mdm._end_throttling_delays(mdm.aa_job_refusal[]) is
   'Makes the jobs of these refusals due now, except locked ones, and returns how many. Private.';
 
 -- The sweep calls this, so that completions pay nothing for it. A job that was claimed before the refusal says nothing
@@ -101,9 +101,9 @@ begin
       where k.job_kind = v_waiting.job_kind
       group by rollup (1, 2)
       having d.lock_key is not null or grouping(d.lock_key) = 1) t (id, lock_key, claimed_at);
-    v_count := v_count + mdm._end_refusal_delays(array(
+    v_count := v_count + mdm._end_throttling_delays(array(
       select r
-      from mdm._delayed_refusals(v_waiting.job_kind, c_now) r
+      from mdm._throttling_delays(v_waiting.job_kind, c_now) r
       where r.stands_aside
         and r.refused_at < (v_claims ->> concat_ws(' ',
           case when r.per_tenant then mdm._tenant_or_nil(r.tenant_id)::text else 'all' end, r.lock_key))::timestamptz
@@ -118,19 +118,19 @@ comment on function mdm._end_standing_aside() is
 
 -- A runner with --drain waits for the times that claims report. It should wait for a job that was unlucky twice, but
 -- not for hours.
-create or replace function mdm._next_refusal_due(p_job_kind text, p_tenant_ids uuid[], p_now timestamptz)
+create or replace function mdm._next_throttled_job_due(p_job_kind text, p_tenant_ids uuid[], p_now timestamptz)
 returns table (due_at timestamptz)
 language sql
 stable
 parallel safe
 as $$
   select r.delayed_until
-  from mdm._delayed_refusals(p_job_kind, p_now) r
+  from mdm._throttling_delays(p_job_kind, p_now) r
   where r.delayed_until < p_now + interval '2 minutes'
     and (p_tenant_ids is null or r.tenant_id = any (p_tenant_ids))
   order by r.delayed_until
   limit 1;
 $$;
 
-comment on function mdm._next_refusal_due(text, uuid[], timestamptz) is
+comment on function mdm._next_throttled_job_due(text, uuid[], timestamptz) is
   'When the delay of the next refused job of these tenants (NULL = all) ends, if within two minutes. Private.';

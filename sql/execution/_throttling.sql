@@ -100,7 +100,7 @@ begin
     from (
       select
       from unnest(mdm._members_of(mdm._owner_in_name(p_scope.limit_name))) k (job_kind)
-      cross join lateral (select d.* from mdm._delayed_refusals(k.job_kind, c_now) d offset 0) r
+      cross join lateral (select d.* from mdm._throttling_delays(k.job_kind, c_now) d offset 0) r
       where (r.strikes > 0 or r.stands_aside)
         and r.began_cool_down
         and mdm._is_in_scope(p_scope, r.tenant_id, r.lock_key)
@@ -130,12 +130,12 @@ comment on function mdm._token_interval(bigint) is
   'The time between two tokens of the slowest rate that covers a job, or NULL if none does. Private.';
 
 -- Applies the rules at the top of this file. Delays are multiples of p_length, and begin at the end of the cool-down.
-create or replace function mdm._judge_refusal(
+create or replace function mdm._judge_throttling(
   p_job mdm.aa_job,
   p_previous mdm.aa_job_refusal,
   p_cool_down mdm.aa_job_cool_down,
   p_length interval,
-  inout io_refusal mdm.aa_job_refusal)
+  inout io_throttling mdm.aa_job_refusal)
 returns mdm.aa_job_refusal
 language plpgsql
 as $$
@@ -143,7 +143,7 @@ declare
   c_longest constant interval := interval '24 hours';
   c_doubles_up_to constant interval := greatest(100 * p_length, '1 hour');
   c_has_overtaken constant boolean := mdm._has_overtaken(p_job, p_cool_down, p_previous.refused_at);
-  c_queued constant interval := io_refusal.refused_at
+  c_queued constant interval := io_throttling.refused_at
     - greatest(p_previous.refused_at + p_previous.cool_down_left, p_previous.delayed_until);
   c_others_got_through constant boolean := exists (
     select
@@ -153,39 +153,39 @@ declare
   v_cap interval;
   v_delay interval;
 begin
-  io_refusal.refusals := mdm._increment(p_previous.refusals);
+  io_throttling.refusals := mdm._increment(p_previous.refusals);
   -- A provider that is merely busy refuses many running jobs together. Only the first of them has held anybody up.
-  io_refusal.strikes := p_previous.strikes
-    + (c_others_got_through and (c_has_overtaken or io_refusal.began_cool_down))::int;
+  io_throttling.strikes := p_previous.strikes
+    + (c_others_got_through and (c_has_overtaken or io_throttling.began_cool_down))::int;
 
   if c_has_overtaken and not c_others_got_through then
     -- The time that it has queued shows how long the others need to get a try: they may wait for a slow rate, for busy
     -- workers, or behind more jobs like this one. But that time may have been a pause or downtime, and the others may
     -- be unable to run. So the cap starts low, and grows only if the delay proves too short.
-    v_cap := least(p_length * 4 ^ least(io_refusal.refusals, 10), c_doubles_up_to);
+    v_cap := least(p_length * 4 ^ least(io_throttling.refusals, 10), c_doubles_up_to);
     v_cap := greatest(v_cap, 3 * mdm._token_interval(p_job.id)) * (1 + mdm._count_blamed_jobs(p_cool_down));
-    v_delay := greatest(least(3 * c_queued, v_cap), p_length * least(io_refusal.refusals, 10));
-    io_refusal.stands_aside := true;
-  elsif io_refusal.strikes > 0 then
+    v_delay := greatest(least(3 * c_queued, v_cap), p_length * least(io_throttling.refusals, 10));
+    io_throttling.stands_aside := true;
+  elsif io_throttling.strikes > 0 then
     -- The jitter separates the jobs of a bulk call.
-    v_delay := least(p_length * 2 ^ least(io_refusal.strikes, 20) * (1 + random() / 4), c_doubles_up_to);
-    if c_has_overtaken and io_refusal.began_cool_down then  -- ten such jobs may cost no more time than one
+    v_delay := least(p_length * 2 ^ least(io_throttling.strikes, 20) * (1 + random() / 4), c_doubles_up_to);
+    if c_has_overtaken and io_throttling.began_cool_down then  -- ten such jobs may cost no more time than one
       v_delay := v_delay * (1 + mdm._count_blamed_jobs(p_cool_down));
     end if;
   elsif random() < 0.5 and (select k.bulk_size > 1 from mdm.aa_job_kind k where k.job_kind = p_job.job_kind) then
     -- A bulk call is refused as a whole. Halve it, or its other jobs would never get a try without the culprit.
     v_delay := p_length;
-    io_refusal.stands_aside := true;
+    io_throttling.stands_aside := true;
   end if;
-  io_refusal.delayed_until := p_cool_down.ends_at + mdm._clamp_delay(v_delay, c_longest);
+  io_throttling.delayed_until := p_cool_down.ends_at + mdm._clamp_delay(v_delay, c_longest);
 end
 $$;
 
-comment on function mdm._judge_refusal(
+comment on function mdm._judge_throttling(
   mdm.aa_job, mdm.aa_job_refusal, mdm.aa_job_cool_down, interval, mdm.aa_job_refusal) is
   'Fills in the counts and the delay of a refusal that follows another one of the same job. Private.';
 
-create or replace function mdm._record_refusal(p_job mdm.aa_job, p_cool_down mdm.aa_job_cool_down, p_length interval)
+create or replace function mdm._record_throttling(p_job mdm.aa_job, p_cool_down mdm.aa_job_cool_down, p_length interval)
 returns timestamptz
 language plpgsql
 set enable_sort = off
@@ -194,7 +194,7 @@ set jit = off
 as $$
 declare
   v_previous mdm.aa_job_refusal;
-  v_refusal mdm.aa_job_refusal;
+  v_throttling mdm.aa_job_refusal;
 begin
   delete from mdm.aa_job_refusal r where r.job_id = p_job.id returning r.* into v_previous;
   select p_job.id, p_job.job_kind, p_job.tenant_id, p_cool_down.per_tenant, clock_timestamp() as refused_at,
@@ -202,7 +202,7 @@ begin
     p_cool_down.job_id = p_job.id and p_cool_down.ends_at = p_cool_down.started_at + p_length as began_cool_down,
     p_cool_down.ends_at - clock_timestamp() as cool_down_left, null::timestamptz as delayed_until,
     false as stands_aside, mdm._key_in_name(p_cool_down.limit_name) as lock_key
-  into v_refusal;
+  into v_throttling;
   -- A runner saves this step with the refusal if the run has committed a chunk. That restarts the counts. But every run
   -- may repeat the same chunk, so a job that overtakes others still gets the shortest delay.
   delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.chunk';
@@ -210,21 +210,21 @@ begin
     v_previous.refusals := 0;
     v_previous.strikes := 0;
   end if;
-  if v_previous.progress is not distinct from v_refusal.progress
+  if v_previous.progress is not distinct from v_throttling.progress
     and (v_previous.refusals > 0 or mdm._has_overtaken(p_job, p_cool_down, v_previous.refused_at))
   then
-    v_refusal := mdm._judge_refusal(p_job, v_previous, p_cool_down, p_length, v_refusal);
+    v_throttling := mdm._judge_throttling(p_job, v_previous, p_cool_down, p_length, v_throttling);
   end if;
-  insert into mdm.aa_job_refusal select (v_refusal).*;
-  return v_refusal.delayed_until;
+  insert into mdm.aa_job_refusal select (v_throttling).*;
+  return v_throttling.delayed_until;
 end
 $$;
 
-comment on function mdm._record_refusal(mdm.aa_job, mdm.aa_job_cool_down, interval) is
+comment on function mdm._record_throttling(mdm.aa_job, mdm.aa_job_cool_down, interval) is
   'Counts a refusal of a locked job. Returns when its own delay ends, or NULL if it gets none. Private.';
 
 -- A release would cap the delay at max_delay, which may be shorter than the cool-down itself.
-create or replace function mdm._release_refused(p_job mdm.aa_job, p_reason text, p_delayed_until timestamptz)
+create or replace function mdm._release_throttled(p_job mdm.aa_job, p_reason text, p_delayed_until timestamptz)
 returns void
 language plpgsql
 as $$
@@ -240,11 +240,11 @@ begin
 end
 $$;
 
-comment on function mdm._release_refused(mdm.aa_job, text, timestamptz) is
+comment on function mdm._release_throttled(mdm.aa_job, text, timestamptz) is
   'Releases a locked job until p_delayed_until. With NULL, it goes behind the jobs that are due. Private.';
 
 -- The job goes behind the jobs that are due, unless it gets a delay of its own.
-create or replace function mdm._refuse_job(
+create or replace function mdm._throttle_job(
   p_job_id bigint,
   p_lease_no bigint,
   p_delay interval,
@@ -270,8 +270,8 @@ begin
   v_reason := nullif(mdm._redact_error(p_job_id, p_reason), '');
   v_cool_down := mdm._add_cool_down(coalesce(mdm._name_with_key(v_name, v_lock_key), v_name),
     p_scope <> 'kind' or mdm.bound_tenants() is not null, v_job, c_length, v_reason);
-  v_delayed_until := mdm._record_refusal(v_job, v_cool_down, c_length);
-  perform mdm._release_refused(v_job, coalesce(v_reason, 'rate limited'), v_delayed_until);
+  v_delayed_until := mdm._record_throttling(v_job, v_cool_down, c_length);
+  perform mdm._release_throttled(v_job, coalesce(v_reason, 'rate limited'), v_delayed_until);
   -- A claim sets the key's timer when it parks this job, but it does not meet a delayed one. So wake another instead.
   if v_lock_key is not null and v_delayed_until is not null then
     perform mdm._unpark_jobs(
@@ -283,6 +283,6 @@ begin
 end
 $$;
 
-comment on function mdm._refuse_job(bigint, bigint, interval, text, text) is
+comment on function mdm._throttle_job(bigint, bigint, interval, text, text) is
   'Releases a job that a provider has refused, and starts a cool-down of its kind, tenant or key (p_scope). See '
   'start_cool_down. Private.';
