@@ -31,7 +31,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="bin/bench",
         description="Measures on a throw-away server with durable commits. Figures compare within one run only.",
-        epilog="What each scenario measures, and how to install the peers: docs/reference/benchmarks.md.",
+        epilog="What each scenario measures, and how to install the peers: docs/development/benchmarks.md.",
     )
     parser.add_argument(
         "scenarios", nargs="*", metavar="scenario", help=f"one or more of: {', '.join(SCENARIOS)} (default: all)"
