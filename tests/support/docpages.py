@@ -7,6 +7,7 @@ How a block is read:
   under that name for what follows (`# name.py, at the end`: added to it). ```text after ```python is what the program
   prints.
 - A command that ends with & runs until the page ends.
+- A block below `<!-- with pg_cron -->` is left to test_overview.py, which has a server with that extension.
 - Everything else is not run.
 
 Blocks run as a member of mdm_producer, until a line such as `<!-- as mdm_admin -->` names other roles or the installer.
@@ -39,6 +40,7 @@ PSQL_PROMPT: Final = re.compile(r"^mdm[=\-('\"*]+[#>] ?(.*)$")
 SHELL_PROMPT: Final = re.compile(r"^\$ (.*)$")
 FILE_NAME: Final = re.compile(r"^# ([\w/]+\.py)(, at the end)?$")
 ROLES: Final = re.compile(r"^<!-- as (.+) -->$")
+WITH_CRON: Final = "<!-- with pg_cron -->"
 PRODUCER: Final = ("mdm_producer",)
 ROLES_OF_COMMANDS: Final = (
     (re.compile(r"^(\w+=\S+ )*jobrunner --"), ("mdm_worker",)),
@@ -73,6 +75,7 @@ class Block:
     line: int
     lines: tuple[str, ...]
     roles: tuple[str, ...]
+    needs_cron: bool
 
     @property
     def text(self) -> str:
@@ -101,12 +104,13 @@ def blocks(path: Path) -> list[Block]:
     start = 0
     roles: tuple[str, ...] = PRODUCER
     body: list[str] = []
-    for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1):
+    lines = path.read_text(encoding="utf-8").splitlines()
+    for number, line in enumerate(lines, 1):
         fence = FENCE.match(line)
         if language is None and fence:
             language, start, body = fence[1], number + 1, []
         elif language is not None and fence and not fence[1]:
-            found.append(Block(language, start, tuple(body), roles))
+            found.append(Block(language, start, tuple(body), roles, needs_cron=lines[start - 3] == WITH_CRON))
             language = None
         elif language is not None:
             body.append(line)
