@@ -1,7 +1,10 @@
--- Finds and ends the delays of jobs that a provider has refused repeatedly. execution/_throttling.sql explains and sets
--- them. Writes aa_job and aa_job_refusal.
+-- Finds and ends the delays of jobs that a provider has throttled repeatedly, as with HTTP 429. Such a job can get a
+-- delay of its own, beyond the cool-down that pauses the other jobs too. execution/_throttling.sql explains and sets
+-- those delays. The table aa_job_refusal has a row for each throttled job, which describes the last time that it was
+-- throttled. Writes aa_job and aa_job_refusal.
 
--- A delay is void if anything else has changed the job's time since, such as run_job_now. Inlined, like the next.
+-- A delay counts only while the job's available_at still equals the end of the delay. So it is void once anything else,
+-- such as run_job_now, has changed that time. Inlined, like the next.
 create or replace function mdm._throttling_delays(p_job_kind text, p_now timestamptz)
 returns setof mdm.aa_job_refusal
 language sql
@@ -16,7 +19,8 @@ as $$
 $$;
 
 comment on function mdm._throttling_delays(text, timestamptz) is
-  'The refusals of a kind''s jobs that are waiting out a delay of their own. Private.';
+  'The rows of aa_job_refusal for a kind''s throttled jobs that are still waiting for a delay of their own to end. '
+  'Private.';
 
 create or replace function mdm._recently_done_jobs(p_limit_name text, p_since timestamptz)
 returns table (tenant_id uuid, lock_key text, claimed_at timestamptz, is_last_sampled boolean)
@@ -35,9 +39,11 @@ as $$
 $$;
 
 comment on function mdm._recently_done_jobs(text, timestamptz) is
-  'The jobs of a kind or shared limit that were done after p_since: the latest 1,000 of each member. Private.';
+  'The jobs of a kind or shared limit that succeeded after p_since: the latest 1,000 of each kind. is_last_sampled '
+  'marks a kind''s 1,000th job, before which there may be more. Private.';
 
--- A row of aa_job_refusal changes only under its job's lock, so this never waits.
+-- This function never waits. It skips locked jobs, and a row of aa_job_refusal is changed only by a session that has
+-- locked the row's job.
 create or replace function mdm._end_throttling_delays(p_throttlings mdm.aa_job_refusal[])
 returns int
 language plpgsql
@@ -58,7 +64,7 @@ begin
     select
     from mdm.aa_job j
     where j.id = r.job_id
-      and (j.status = 'pending' and j.available_at = r.delayed_until) is true  -- IS TRUE keeps to the primary key
+      and (j.status = 'pending' and j.available_at = r.delayed_until) is true  -- IS TRUE: use the primary key
     for no key update skip locked) l;
   if v_ids is null then
     return 0;
@@ -71,10 +77,14 @@ end
 $$;
 
 comment on function mdm._end_throttling_delays(mdm.aa_job_refusal[]) is
-  'Makes the jobs of these refusals due now, except locked ones, and returns how many. Private.';
+  'Makes these throttled jobs due now, except locked ones, and returns how many. Private.';
 
--- The sweep calls this, so that completions pay nothing for it. A job that was claimed before the refusal says nothing
--- about the provider's state since.
+-- A job "stands aside" when it is unclear whether the provider throttles only this job or all jobs: it is delayed so
+-- that other jobs get a try. This function ends its delay once another job has succeeded within the scope of its
+-- cool-down: the whole limit, a tenant or a lock key. That other job must have been claimed after the throttling,
+-- because a job that was claimed earlier says nothing about the provider's state since then.
+--
+-- The periodic sweep (_sweep.sql) calls this function, so that completing a job costs nothing extra.
 create or replace function mdm._end_standing_aside()
 returns int
 language plpgsql
@@ -83,7 +93,7 @@ declare
   c_most_jobs constant int := 1000;
   c_now constant timestamptz := clock_timestamp();
   v_waiting record;
-  v_claims jsonb;  -- the latest claim of a job that is done, for "all", each tenant, and each "<tenant> <key>"
+  v_claims jsonb;  -- the latest claimed_at of a successful job, for "all", each tenant, and each "<tenant> <key>"
   v_count int := 0;
 begin
   for v_waiting in
@@ -114,10 +124,11 @@ end
 $$;
 
 comment on function mdm._end_standing_aside() is
-  'Ends the delays of refused jobs that have stood aside, if another job has got through. Returns how many. Private.';
+  'Ends the delays of throttled jobs that stand aside, if another job has succeeded since. Returns how many. Private.';
 
--- A runner with --drain waits for the times that claims report. It should wait for a job that was unlucky twice, but
--- not for hours.
+-- A claim reports when its next job will be due, and a runner with --drain waits for that time before it exits. The
+-- runner should wait for a job that merely happened to be throttled twice, but not for a delay of hours. So only delays
+-- that end within two minutes are reported.
 create or replace function mdm._next_throttled_job_due(p_job_kind text, p_tenant_ids uuid[], p_now timestamptz)
 returns table (due_at timestamptz)
 language sql
@@ -133,4 +144,5 @@ as $$
 $$;
 
 comment on function mdm._next_throttled_job_due(text, uuid[], timestamptz) is
-  'When the delay of the next refused job of these tenants (NULL = all) ends, if within two minutes. Private.';
+  'When the next delay of a throttled job of this kind and these tenants (NULL = all) ends, if that is within two '
+  'minutes. Private.';
