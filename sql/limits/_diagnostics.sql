@@ -26,7 +26,8 @@ end
 $$;
 
 comment on function mdm._limits_of(mdm.aa_job) is
-  'The lock key and limits of a job, in the order in which a claim checks them, and the size of each. Private.';
+  'The lock key and limits of a job, in the order in which a claim checks them, and how many running jobs each '
+  'allows. Private.';
 
 create or replace function mdm._limit_owner(p_job mdm.aa_job, p_limit text)
 returns text
@@ -38,7 +39,8 @@ as $$
 $$;
 
 comment on function mdm._limit_owner(mdm.aa_job, text) is
-  'The kind or shared limit that has set a limit of this job (a name from _limits_of). Private.';
+  'The kind or shared limit whose settings define p_limit, which is a name that _limits_of returns for this job. '
+  'Private.';
 
 create or replace function mdm._holders_of_lock_key(p_job mdm.aa_job)
 returns table (id bigint, job_kind text)
@@ -53,7 +55,9 @@ begin
 end
 $$;
 
-comment on function mdm._holders_of_lock_key(mdm.aa_job) is 'The jobs that have this job''s lock key now. Private.';
+comment on function mdm._holders_of_lock_key(mdm.aa_job) is
+  'The jobs that occupy this job''s lock key now, because they are running or their handlers have not stopped yet. '
+  'Private.';
 
 create or replace function mdm._count_running(p_job mdm.aa_job, p_limit text)
 returns int
@@ -75,11 +79,11 @@ end
 $$;
 
 comment on function mdm._count_running(mdm.aa_job, text) is
-  'How many running jobs count against a limit of this job (a name from _limits_of). Private.';
+  'How many running jobs count against p_limit, which is a name that _limits_of returns for this job. Private.';
 
--- Finds the lock keys and concurrency limits that have too many running jobs. For the limits, it checks each
--- tenant's most recently claimed job in each kind. A job that is parked although it could run is not reported, because
--- the next sweep wakes it.
+-- Finds the lock keys and concurrency limits that have too many running jobs. To cover the concurrency limits, it takes
+-- each tenant's most recently claimed job in each kind, and checks the limits of that job. The opposite fault, a job
+-- that is blocked (parked) although it could run, is not reported, because the next sweep (_sweep.sql) wakes that job.
 create or replace function mdm._limit_violations()
 returns table (name text, job_id bigint)
 language plpgsql
@@ -100,7 +104,7 @@ begin
       and j.claimed_at is not null
     group by j.tenant_id, j.lock_key
     having count(*) > min(coalesce(k.max_running_per_lock_key, 1))
-      and (max(j.claimed_at) <= max(k.key_limit_lowered_at) + interval '1 second') is not true;  -- as below
+      and (max(j.claimed_at) <= max(k.key_limit_lowered_at) + interval '1 second') is not true;  -- explained below
   return query
     select 'limit_exceeded', r.id
     from mdm.aa_job_kind k
@@ -111,7 +115,8 @@ begin
         and j.job_kind = k.job_kind
       order by j.tenant_id, j.claimed_at desc) r
     where (k.limited or k.shared_limit is not null)
-      -- Jobs that started before the limit was lowered may exceed it, and so may a claim that was in flight then.
+      -- Jobs that started before the limit was lowered may exceed it. So may the jobs of a claim that was in progress
+      -- at that moment, which is what the extra second is for.
       and r.claimed_at > interval '1 second' + greatest(k.limits_set_at,
         (select s.limits_set_at from mdm.aa_job_shared_limit s where s.name = k.shared_limit))
       and exists (

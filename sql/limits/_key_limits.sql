@@ -1,10 +1,14 @@
--- The rate and the cool-downs of a lock key. Within a kind or shared limit that has them, each key counts as a small
--- limit of its own, named "<limit> <key>", whose rate per tenant is the key's rate. So the buckets, timers, refunds and
--- cool-downs of tenants serve keys too (scope "key"), and a key belongs to its tenant as everywhere else. No kind or
--- shared limit has a space in its name, so the first space ends it, whatever the key contains.
+-- The rate of a lock key, and its cool-downs: the pauses after a provider has throttled one of the key's jobs. If a
+-- kind or shared limit has max_rate_per_lock_key or such cool-downs, each of its keys is represented as a small limit
+-- of its own (the type _limit). That limit is named "<limit> <key>", and its max_rate_per_tenant is set to the key's
+-- rate. So the code for the token buckets, timers, refunds and cool-downs of tenants works for keys too (scope "key"),
+-- and the same key in two tenants has two buckets, just as it is two keys everywhere else.
 --
--- A job that lacks a token is parked for its lock key, and the key's row of aa_job_lock guards the bucket. These
--- functions only read.
+-- No kind or shared limit has a space in its name, so the first space in "<limit> <key>" separates the two parts,
+-- whatever the key contains.
+--
+-- A job whose key has no token is parked (_parking.sql) in the same queue as jobs that wait for the key to be free. The
+-- key's row of aa_job_lock also guards its bucket. These functions only read.
 
 -- Inlined, like the next four.
 create or replace function mdm._name_with_key(p_name text, p_lock_key text)
@@ -17,7 +21,7 @@ as $$
 $$;
 
 comment on function mdm._name_with_key(text, text) is
-  'The name of a lock key within a kind or shared limit; NULL without a key. Private.';
+  'The name "<limit> <key>" of a lock key within a kind or shared limit; NULL without a key. Private.';
 
 create or replace function mdm._owner_in_name(p_name text)
 returns text
@@ -52,7 +56,8 @@ $$;
 
 comment on function mdm._key_of_bucket(mdm.aa_job_bucket) is 'The lock key of a bucket; NULL = none. Private.';
 
--- The scan starts at the latest end, so that it meets no dead entries of the cool-downs that were replaced.
+-- The scan goes backwards from the latest ends_at. So it finds the current cool-downs before it reaches the dead index
+-- entries of those that were replaced.
 create or replace function mdm._key_cool_downs(p_name text, p_after timestamptz)
 returns setof mdm.aa_job_cool_down
 language sql
@@ -70,11 +75,12 @@ $$;
 comment on function mdm._key_cool_downs(text, timestamptz) is
   'The cool-downs of lock keys in a kind or shared limit that end after p_after, the latest first. Private.';
 
--- Returns no row if the limit has no rate per lock key, and none of its keys has cooled down lately. The result does
--- not depend on the key otherwise, so the empty key, which no job has, can stand for all.
+-- Returns no row if the limit has no rate per lock key, and none of its keys has cooled down lately. Whether there is a
+-- row does not depend on which key is passed. So callers pass the empty key, which no job has, to ask whether any of
+-- the limit's keys can have a bucket.
 --
--- Rejected: more fields in the type _limit. The previous release builds that type with a cast, so its claims would fail
--- during an upgrade.
+-- Rejected: adding fields for lock keys to the type _limit. The previous release builds that type by casting a row with
+-- a fixed number of fields, so its claims would fail during an upgrade.
 create or replace function mdm._limit_of_key(p_limit mdm._limit, p_lock_key text)
 returns setof mdm._limit
 language plpgsql
@@ -109,7 +115,8 @@ begin
   v_key.lock_name := p_limit.lock_name;
   v_key.job_kinds := p_limit.job_kinds;
   v_key.has_tenant_rates := false;
-  -- A member's own bucket, too, restarts from one token after a cool-down in its shared limit.
+  -- If the kind has joined a shared limit, the key's cool-downs are stored under that limit's name. Include that name,
+  -- so that the key's bucket in the kind's own limit also restarts from one token after such a cool-down.
   v_key.cool_down_names := p_limit.cool_down_names || case when v_has_cooled then array[v_key.name] end
     || case when p_limit.lock_name <> p_limit.name then array[mdm._name_with_key(p_limit.lock_name, p_lock_key)] end;
   return next v_key;
@@ -119,7 +126,7 @@ $$;
 comment on function mdm._limit_of_key(mdm._limit, text) is
   'A lock key in a limit, as a limit of its own; no row if the limit''s keys have no buckets. Private.';
 
--- Asks once for each limit, however many members it has.
+-- Looks for cool-downs of keys once for each limit, however many of the kinds share that limit.
 create or replace function mdm._kinds_with_key_buckets(p_kinds mdm.aa_job_kind[])
 returns text[]
 language plpgsql
@@ -149,4 +156,5 @@ end
 $$;
 
 comment on function mdm._kinds_with_key_buckets(mdm.aa_job_kind[]) is
-  'Those of the kinds for which _limit_of_key returns a row in either of their limits; NULL = none. Private.';
+  'Those of the kinds whose lock keys have buckets, which means that _limit_of_key returns a row for the kind''s own '
+  'limit or for its shared limit; NULL = none. Private.';

@@ -1,12 +1,16 @@
--- Divides a tenant's slots in a shared limit among the members, each of which has its own queue of waiting jobs. These
--- functions only read. claim/_member_turns.sql does the same for the slots of a whole shared limit.
+-- Divides a tenant's slots in a shared limit among the "members", the kinds that have joined that limit. The tenant has
+-- a separate queue of waiting jobs in each member. A waiting job is "parked" (hidden from claims, see _parking.sql)
+-- until it is woken. These functions only read. claim/_member_turns.sql divides the slots that a shared limit has for
+-- all tenants together.
 --
--- When a slot becomes free, one of the members with a parked job at the best priority is drawn, and that job is woken.
--- The slot is kept for it only against jobs that have not waited at all. So if its worker is busy, the next request,
--- timer or sweep wakes another member's job, and that takes the slot.
+-- When a slot becomes free, one member is drawn at random from those that have a parked job at the best priority, and
+-- that member's job is woken. The slot is then reserved for the woken job, but only against jobs that have not waited
+-- at all. So if the workers for the woken job are busy, the next check of the limit (after a request for a wake-up,
+-- when a token arrives, or in a sweep) wakes a job of another member, and that job takes the slot.
 --
--- Rejected: waking a job of every member, most of which would only be parked again. One queue for all members, in
--- which a member without a free worker would stop the others, and a large backlog would delay them for hours.
+-- Rejected: waking a job of every member, because most of those jobs would only be parked again. Also rejected: one
+-- queue for all members. A member without a free worker would stop the others, and a member with a large backlog would
+-- delay them for hours.
 
 create or replace function mdm._has_own_room(p_job_kind text)
 returns boolean
@@ -61,9 +65,11 @@ end
 $$;
 
 comment on function mdm._served_members(text[]) is
-  'The members of these shared limits that a runner could start now, and for which tenants; NULL = all. Private.';
+  'The members of these shared limits whose jobs a live runner could start now, each with that runner''s tenants '
+  '(NULL = all). Private.';
 
--- The end of a job frees a slot for the other members too. The result is for _next_for_tenants.
+-- When a job ends, the slot that it frees can also go to a job of another member, so the queues of all members have to
+-- be checked. _next_for_tenants identifies a queue by one of its jobs, and this finds such a job in each queue.
 create or replace function mdm._first_waiters_of_members(p_job_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -86,13 +92,16 @@ $$;
 comment on function mdm._first_waiters_of_members(bigint[]) is
   'For the tenants and shared limits of these jobs, the first waiting job of each member. Private.';
 
--- Narrows the jobs that could be woken down to one for each free slot of their tenant. p_shared_frees is parallel to
--- p_ids, and p_kinds are the kinds of the calling claim, if any.
+-- Narrows the jobs that could be woken down to one for each free slot that their tenant has in the shared limit. For
+-- each job in p_ids, p_shared_frees has that number of slots at the same position. p_kinds are the kinds of the calling
+-- claim, if a claim is calling.
 --
 --   - A job that is already woken keeps its slot if the claim serves its kind. Otherwise nothing shows that a worker
---     will come for it, and it is left out.
---   - The jobs of a member that nobody can start now are all woken, and use up no slot, so that they hold up no other.
---   - A sweep treats all kinds but the claim's that way, so that it is sure to wake a job that the claim can take.
+--     will come for the job, so it is left out of the draw, and its slot can go to another job.
+--   - If no runner can start a member's jobs now, all its jobs in p_ids are woken and use up no slot. So they do not
+--     hold up the jobs of other members.
+--   - A sweep treats every kind outside p_kinds like such a member. So it is sure to wake a job that the calling claim
+--     can take.
 create or replace function mdm._draw_members(p_ids bigint[], p_shared_frees int[], p_kinds text[], p_is_sweep boolean)
 returns bigint[]
 language plpgsql
@@ -131,9 +140,12 @@ $$;
 comment on function mdm._draw_members(bigint[], int[], text[], boolean) is
   'Those of the waiting jobs that get the free slots of their tenants in their shared limits. Private.';
 
--- p_ids are jobs that their own queues admit, and p_shared_frees is parallel to them. A tenant's jobs get its slots in
--- claim order. A job that has not waited in its queue leaves a slot to each woken job of a member that only other
--- runners serve. Otherwise a runner that claims right after each of its completions would keep the slot for ever.
+-- p_ids are jobs that have passed the check of their own kind's queue. For each, p_shared_frees has the number of free
+-- slots of its tenant in the shared limit, at the same position. A tenant's jobs get those slots in claim order.
+--
+-- A job that has not waited in a queue must leave some slots free: one for each member that only other runners serve,
+-- and whose first waiting job has been woken. Otherwise a runner that claims right after each of its completions would
+-- keep the slot forever, and the other runners would never get it.
 create or replace function mdm._beyond_shared_slots(p_ids bigint[], p_shared_frees int[], p_kinds text[])
 returns bigint[]
 language plpgsql

@@ -1,9 +1,11 @@
 -- Reads the current state of the limits of kinds and tenants: which limits apply to a job, which jobs are running or
--- waiting under them, and how many slots are free. Running jobs are counted each time, so there is no counter that a
--- crash could leave wrong. These functions only read.
+-- waiting under them, and how many slots are free. A slot is the capacity for one running job. Running jobs are counted
+-- each time, so there is no counter that a crash could leave wrong. These functions only read.
 
--- Reads a limit's queue. That includes both its parked jobs and those that have been woken but not claimed yet, so a
--- woken job keeps its position. Inlined.
+-- Reads a limit's "queue", the jobs that wait for it. The queue includes the parked jobs, which are hidden from claims
+-- (_parking.sql), and those that have been woken but not claimed yet, so a woken job keeps its position. While an old
+-- snapshot keeps dead index entries from being removed, the scan starts at the limit's floors to skip them
+-- (floors/_floors.sql). Inlined.
 create or replace function mdm._waiting_jobs(p_limit text, p_count int)
 returns table (id bigint, priority int, due_at timestamptz)
 language sql
@@ -29,7 +31,7 @@ as $$
 $$;
 
 comment on function mdm._waiting_jobs(text, int) is
-  'The first p_count jobs that wait for a tenant limit, in claim order. Private.';
+  'The first p_count jobs that wait for a tenant limit or lock key, in claim order. Private.';
 
 -- Inlined.
 create or replace function mdm._first_waiting_jobs(p_tenant_id uuid, p_job_kinds text[])
@@ -46,7 +48,8 @@ $$;
 comment on function mdm._first_waiting_jobs(uuid, text[]) is
   'The first job in a tenant''s queue of each of these kinds. Private.';
 
--- Includes the jobs that a tenant-bound login cannot see, because they count against the kind's limit too.
+-- Includes the jobs that row-level security hides from a login that is restricted to some tenants, because they count
+-- against the kind's limit too. A "hold" stands for a job that has ended while its handler still runs (_holds.sql).
 create or replace function mdm._running_jobs(p_job_kind text)
 returns table (tenant_id uuid)
 language plpgsql
@@ -77,11 +80,12 @@ $$;
 comment on function mdm._running_jobs(text) is
   'One row for each running job of a kind, and for each hold that has outlasted its lease. Private.';
 
--- Returns the tenant's own limit, or else the kind's max_running_per_tenant. NULL means that callers need not check the
--- tenant at all. In two cases without a concurrency limit they still must, so the result is "unlimited" instead of
--- NULL:
+-- Returns the concurrency limit that is set for this tenant, or else the kind's max_running_per_tenant. NULL means that
+-- callers need not check the tenant at all. In two cases they must check it although it has no concurrency limit, so
+-- the result is _unlimited() instead of NULL:
 --   - The job still waits for a tenant limit that has since been removed, and has to be woken.
---   - The tenant may have a rate, a shared limit or a cool-down, whose jobs are parked under the same limit name.
+--   - A rate, a shared limit or a cool-down may apply to the tenant. Jobs that wait for those are parked under the same
+--     name as jobs that wait for the tenant's concurrency limit.
 create or replace function mdm._tenant_max_running(p_kind mdm.aa_job_kind, p_tenant_id uuid, p_limited_by text)
 returns int
 language sql
@@ -112,9 +116,11 @@ $$;
 comment on function mdm._max_running_of_tenant(mdm._limit, uuid) is
   'How many of a tenant''s jobs a limit lets run at once; NULL = any number. Private.';
 
--- Groups jobs by their queue, which is that of their tenant and kind, and counts the free slots of each. In one limit,
--- a tenant's free slots are its size minus its running jobs, but no more than its tokens. A queue has as many as the
--- tighter of its kind's two limits allows. A tenant's queues in one shared limit have shared_free slots among them.
+-- Groups jobs by their queue, which is that of their tenant and kind, and counts the free slots of each queue. Under
+-- one limit, a tenant's free slots are the number of jobs that it may run at once minus its running jobs, but no more
+-- than the tokens that its rate has left. A kind can be under two limits, its own and a shared one, and "free" is the
+-- smaller of the two results. shared_free is the result for the shared limit alone: the tenant's queues in all kinds of
+-- that limit have that many slots among them.
 --
 -- Jobs without a tenant limit are left out of the result. The running jobs of each limit are read once, and counted for
 -- all its tenants together.
@@ -241,5 +247,7 @@ end
 $$;
 
 comment on function mdm._limits_to_lock(bigint[]) is
-  'The lock keys and tenant limits of these jobs and their rows of aa_job_lock, as parallel arrays; whether any job '
-  'has either; their kinds with max_running; and their shared limits. NULL = none. Private.';
+  'Returns the lock keys and tenant limits of these jobs as three parallel arrays: the job, the limit''s name, and '
+  'its row of aa_job_lock. Also returns whether any job has a lock key, whether any has a tenant limit, those of the '
+  'jobs'' kinds that have max_running, and the jobs'' shared limits. The arrays are NULL or empty if there is nothing '
+  'to list. Private.';
