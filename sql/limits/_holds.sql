@@ -1,7 +1,7 @@
 -- Adds and deletes holds. When a running job is cancelled or times out, its lease ends at once, but its handler may
--- take a while to stop. A hold is a row that keeps the job's lock key and its slots occupied meanwhile, so that the
--- next job does not overlap with that handler. The runner ends the hold through sync_holds. If the runner is gone, a
--- sweep deletes it. Writes aa_job_hold and aa_job_wake_up.
+-- take a while to stop. A "hold" is a row that keeps the job's lock key and its slots in concurrency limits occupied
+-- meanwhile, so that the next job does not overlap with that handler. The runner ends the hold through sync_holds. If
+-- the runner has died, the periodic sweep (_sweep.sql) deletes the hold. Writes aa_job_hold and aa_job_wake_up.
 
 -- Adds holds only for a live runner that has called sync_holds, and is therefore listed in aa_job_hold_runner. Any
 -- other worker would never end its holds.
@@ -32,7 +32,8 @@ comment on function mdm._add_holds(text, bigint[]) is
   'Adds a hold for each of these running jobs that has a lock key or limit. Private.';
 
 -- Deletes two sets of holds, skipping locked rows: those that the calling runner names, and all holds of other runners
--- that are no longer alive. Its requests for wake-ups come from the holds, because their jobs may have been deleted.
+-- that are not alive. It then requests wake-ups for the lock keys and tenant limits that have become free. It builds
+-- those requests from the holds instead of calling _request_wake_ups, because the holds' jobs may have been deleted.
 create or replace function mdm._drop_holds(p_runner_id text, p_lease_nos bigint[])
 returns bigint[]
 language plpgsql
@@ -50,8 +51,8 @@ begin
       where case
         when h.runner_id = p_runner_id
           then h.lease_no = any (p_lease_nos) and (v_bound is null or h.tenant_id = any (v_bound))
-        -- Even a bound login drops these for all tenants, because they take up slots of the kind's limit that it
-        -- shares.
+        -- Even a login that is restricted to some tenants drops these holds for all tenants, because they take up slots
+        -- that all tenants of the kind share, including the login's own.
         else h.runner_id not in (select r.runner_id from mdm._live_runners() r)
       end
       for update skip locked))
@@ -76,5 +77,5 @@ end
 $$;
 
 comment on function mdm._drop_holds(text, bigint[]) is
-  'Deletes this runner''s holds for p_lease_nos, and those of runners that are gone. Returns their job ids, '
-  'NULL = none. Private.';
+  'Deletes this runner''s holds for p_lease_nos, and the holds of other runners that are not alive. Returns the IDs '
+  'of their jobs; NULL = none. Private.';

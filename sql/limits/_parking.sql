@@ -1,13 +1,17 @@
--- Parks and wakes jobs. A job that must wait for its lock key or tenant limit is parked, so that claims do not read it
--- again and again: available_at becomes infinity, due_at keeps its due time, and limited_by names what it waits for.
+-- Parks and wakes jobs. A job that must wait for its lock key or tenant limit is "parked", so that claims do not read
+-- it again and again: available_at becomes infinity, due_at keeps its due time, and limited_by names what it waits for.
+-- The jobs that wait under one such name are that limit's "queue".
 --
--- Waking a job restores available_at, which only makes it a candidate again. The claim still checks its limits, so
--- waking too many jobs is safe. Waking skips locked jobs and never waits. A request (_wake_up_requests.sql) finds any
--- that it misses, and the sweep (_sweep.sql) those that have no request. Writes aa_job and aa_job_wake_up.
+-- Waking a job restores available_at, which only lets claims find the job again. The claim still checks the job's
+-- limits, so waking too many jobs is safe. Waking skips locked jobs and never waits, so it can miss a job. Two
+-- mechanisms make up for that. A "request" is a row that asks a later claim to check one limit again
+-- (_wake_up_requests.sql). The "sweep" periodically checks all limits, and finds the jobs for which there is no request
+-- (_sweep.sql). Writes aa_job and aa_job_wake_up.
 
--- Any change that can make another job the next on a lock key or tenant limit must call this, while the changed job
--- still has that key. It takes no lock. A job needs no request if it has no lock key and has neither waited nor run
--- under a limit. Under a shared limit, the tenant's queue in each member gets a request.
+-- Any change to a job that can make another job the next on a lock key or tenant limit must call this, while the
+-- changed job still has that key. This function takes no lock. A job needs no request if it has no lock key and has
+-- neither waited nor run under a limit. If the job's kind has joined a shared limit, the tenant has a queue in each
+-- kind of that limit, and each of those queues gets a request.
 create or replace function mdm._request_wake_ups(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -29,7 +33,7 @@ begin
       and mdm._tenant_max_running(k, j.tenant_id, j.limited_by) is not null
     offset 0) l (name)
   where j.id = any (p_job_ids)
-    and (j.lock_key is not null or j.limited_by is not null) is true  -- IS TRUE keeps the planner to the primary key
+    and (j.lock_key is not null or j.limited_by is not null) is true  -- IS TRUE makes the planner use the primary key
     and l.name is not null;
 end
 $$;
@@ -38,8 +42,9 @@ comment on function mdm._request_wake_ups(bigint[]) is
   'Adds requests, so that a claim checks the lock keys and tenant limits of these jobs after this transaction has '
   'committed. Private.';
 
--- Parking leaves a request for a wake-up, because the job ahead may be ending right now, and a woken job may be giving
--- up a slot of its tenant. The jobs in p_settled_ids need no request: see _lock_jobs_ahead.
+-- Parking leaves a request for a wake-up, for two reasons. The job that blocks the parked one may be ending right now,
+-- in a transaction that cannot see the parking. And a job that was woken for a free slot of its tenant, but is now
+-- parked again, may leave that slot to another job. The jobs in p_settled_ids need no request: see _lock_jobs_ahead.
 create or replace function mdm._park_jobs(p_ids bigint[], p_scope text, p_settled_ids bigint[] default null)
 returns void
 language plpgsql
@@ -63,12 +68,15 @@ comment on function mdm._park_jobs(bigint[], text, bigint[]) is
   'Parks locked jobs behind their lock key (p_scope key) or tenant limit (p_scope tenant). Private.';
 
 -- After a claim has parked jobs for a tenant limit, this parks that tenant's later due jobs of the same kind and
--- priority, which cannot get a slot either. It is a shortcut for fair kinds. A tenant there may get only one job per
--- turn, so its backlog would be parked one job at a time, and would waste a place in every round of the claim. Jobs
+-- priority, which cannot get a slot either. It is a shortcut for fair kinds, in which the tenants take turns. A tenant
+-- there may get only one job per turn. Without the shortcut, its backlog would be parked one job at a time, and in
+-- every round of the claim one of those jobs would take up a position in the batch that another tenant could use. Jobs
 -- with a lock key are left to _admit_jobs, because they may have to wait for the key instead.
 --
--- If the kind has no tenant limit of its own, it is the shared limit that is full. The tenant's later jobs of the other
--- members that the claim serves are then parked too, except those that it has admitted or that have been woken.
+-- If the kind has joined a shared limit and has neither a concurrency limit nor a max_rate_per_tenant of its own, the
+-- limit that is full must be the shared one. The tenant's later jobs in the other kinds of that shared limit are then
+-- parked too, if the claim serves those kinds. In those other kinds, jobs that the claim has admitted, or that have
+-- been woken, are left alone.
 create or replace function mdm._park_jobs_behind(
   p_parked_ids bigint[],
   p_admitted_ids bigint[],
@@ -141,7 +149,7 @@ begin
       select w.id
       from mdm.aa_job w
       where w.id = any (p_ids)
-        and (w.available_at = mdm._parked()) is true  -- IS TRUE keeps the planner to the primary key
+        and (w.available_at = mdm._parked()) is true  -- IS TRUE makes the planner use the primary key
         and mdm._limit_scope(w.limited_by) = p_scope
       for update skip locked))
     returning j.job_kind)
@@ -157,7 +165,8 @@ comment on function mdm._unpark_jobs(bigint[], text) is
   'Makes those of the jobs claimable that are parked for a limit of this scope, and returns how many. Private.';
 
 -- Lists the jobs that _next_jobs_of_key names for each key. A key that no job waits for is ruled out first, with one
--- index probe. That probe is omitted for a key with floors, where it would read many dead entries. p_kinds and
+-- index lookup. That lookup is omitted for a key with floors, which are starting points that let a scan skip dead index
+-- entries (see floors/_floors.sql). Such a key has many dead entries, and the lookup would read them all. p_kinds and
 -- p_tenant_ids are what the calling claim serves; see _is_kind_served.
 create or replace function mdm._next_for_keys(p_job_ids bigint[], p_kinds text[], p_tenant_ids uuid[])
 returns bigint[]
@@ -211,13 +220,14 @@ comment on function mdm._wake_keys(bigint[], text[], uuid[]) is
   'Wakes the jobs that are next for the lock keys of these jobs, and returns how many. Private.';
 
 -- For each tenant limit with n free slots, lists the waiting jobs in claim order, up to the nth that can really run
--- (last_to_run). A job cannot run if others have filled its lock key while it waited. Such a job does not count towards
--- n, but it is woken too, so that a claim parks it for the key instead.
+-- (last_to_run). A job cannot run if other jobs have filled its lock key while it waited. Such a job does not count
+-- towards n, but it is listed and woken too, so that a claim parks it for the key instead.
 --
--- Removing a limit can free millions of jobs. So one call lists about c_most_jobs at most, shared equally among the
--- limits that have a free slot, and the rest is woken later.
+-- Removing a limit can free millions of jobs. So one call lists about c_most_jobs at most, divided equally among the
+-- limits that have a free slot, and the rest are woken later.
 --
--- The members of a shared limit draw for their tenant's slots. p_kinds and p_is_sweep are for _draw_members.
+-- Under a shared limit, several kinds compete for a tenant's slots, and _draw_members chooses among their jobs. p_kinds
+-- and p_is_sweep are only passed on to that function.
 create or replace function mdm._next_for_tenants(p_job_ids bigint[], p_kinds text[], p_is_sweep boolean)
 returns bigint[]
 language plpgsql
@@ -272,9 +282,10 @@ $$;
 comment on function mdm._wake_tenants(bigint[], text[], boolean) is
   'Wakes a waiting job for each free slot in the tenant limits of these jobs, and returns how many. Private.';
 
--- Called when attempts end, to pass their lock keys and slots on to the next jobs in the same transaction. It does
--- not lock the limits, so it blocks no claim and no other completion. The price is that it can miss a job that a claim
--- is parking at the same moment, so it leaves a request too.
+-- Called when attempts end, to pass their lock keys and slots on to the next jobs in the same transaction. This
+-- function does not lock the limits, so it blocks no claim and no other completion. The price is that it can miss a job
+-- that a claim is parking at the same moment, so it also leaves a request for a later claim to check those limits
+-- again.
 create or replace function mdm._wake_next(p_job_ids bigint[])
 returns void
 language plpgsql

@@ -1,11 +1,13 @@
 -- Finds the job that blocks a lock key under strict_order, where jobs must run in the order of their IDs even if one
--- fails. Among the key's jobs of strict kinds, the oldest that is pending, running or dead is the "blocker". No job on
--- the key with a higher ID may start, whatever its kind. _next_jobs_of_key applies this rule.
+-- fails. Among the key's jobs whose kind has strict_order, the oldest that is pending, running or dead (in the dead
+-- letter queue) is the "blocker". No job on the key with a higher ID may start, whatever its kind. _next_jobs_of_key
+-- applies this rule.
 --
 -- These functions only read. The blocker is looked up each time and is never stored, so a new way to end a job needs no
 -- code here, and turning the setting on also affects existing jobs.
 --
--- Rejected: using the claim order for this, because every retry and snooze changes available_at.
+-- Rejected: relying on the usual claim order to keep these jobs in sequence. That order goes by available_at, which
+-- every retry and snooze changes.
 
 create or replace function mdm._strict_kinds()
 returns text[]
@@ -20,8 +22,8 @@ $$;
 
 comment on function mdm._strict_kinds() is 'The kinds with strict_order; NULL = none. Private.';
 
--- A dead job blocks its key because an operator may still replay it. The exception is a job whose idempotency key has
--- since been used by a newer job: it cannot be replayed, so nothing waits for it. Inlined.
+-- A dead job blocks its key because an operator may still replay it. The exception is a dead job whose idempotency key
+-- has since been used by a newer job: the dead job cannot be replayed, so nothing waits for it. Inlined.
 create or replace function mdm._is_dead_blocker(p_job mdm.aa_job)
 returns boolean
 language sql
@@ -37,6 +39,7 @@ $$;
 comment on function mdm._is_dead_blocker(mdm.aa_job) is
   'Whether this job of a kind with strict_order is dead, and keeps the later jobs of its lock key waiting. Private.';
 
+-- The "members" here are the jobs of a batch, for which the batch's callback waits (see waits/).
 create or replace function mdm._has_unfinished_members(p_job_id bigint)
 returns boolean
 language plpgsql
@@ -63,9 +66,9 @@ comment on function mdm._has_unfinished_members(bigint) is
   'Whether a job is the callback of a batch that still has pending or running jobs. Private.';
 
 -- Every pending, running or dead job of a strict kind can be the blocker, with two exceptions. One is a dead job that
--- cannot be replayed. The other is a batch's callback while the batch has unfinished members: it has a lower ID than
--- they do, so if they shared its key, each would wait for the other forever. A waiting workflow does block, because it
--- has already begun its work. Inlined.
+-- cannot be replayed. The other is a batch's callback while the batch has unfinished jobs. The callback has a lower ID
+-- than those jobs, so if they shared its lock key, they would wait for the callback, and the callback for them,
+-- forever. A workflow that is waiting does block, because it has already begun its work. Inlined.
 create or replace function mdm._may_block(p_job mdm.aa_job)
 returns boolean
 language sql

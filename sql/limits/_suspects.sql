@@ -1,9 +1,12 @@
--- Keeps the suspects of a crash apart in time, so that the next crash hits few of them. execution/_recovery.sql decides
--- which jobs are suspects.
+-- Spreads the starts of "suspects" over time, so that the next crash hits few of them. A suspect is a job that was
+-- running in several crashes of a worker, and may have caused them. execution/_recovery.sql decides which jobs are
+-- suspects.
 --
--- A postponed suspect waits in a queue, as for a limit: due_at keeps its due time, and so its place on its lock key. It
--- takes no slot of its tenant or kind. Its available_at is the end of the postponement, so it becomes ready even
--- without a sweep. The sweep only gives it back its position in its lane, or wakes it sooner. Writes aa_job.
+-- A postponed suspect is stored like a job that waits for a limit: limited_by names a queue, and due_at keeps the job's
+-- due time, and so its position among the jobs of its lock key. It takes no slot in the concurrency limits of its
+-- tenant or kind. Its available_at is the end of the postponement, so claims find the job from then on even if nothing
+-- wakes it. The periodic sweep (_sweep.sql) only sets available_at back to the due time. That gives the job its old
+-- position in the claim order, or ends the postponement early. Writes aa_job.
 
 -- Inlined.
 create or replace function mdm._suspects_queue()
@@ -17,7 +20,7 @@ $$;
 
 comment on function mdm._suspects_queue() is 'The limited_by of a job that is postponed after crashes. Private.';
 
--- Inlined. The order keeps the planner to ix_aa_job_waiting.
+-- Inlined. The ORDER BY makes the planner use ix_aa_job_waiting.
 create or replace function mdm._queued_suspects()
 returns table (id bigint, job_kind text, tenant_id uuid, available_at timestamptz)
 language sql
@@ -48,12 +51,13 @@ begin
     limited_by = mdm._suspects_queue(),
     available_at = c_now + p_first_delay + (array_position(p_job_ids, j.id) - 1) * p_gap
   where j.id = any (p_job_ids)
-    and (j.status = 'pending' and j.available_at <= c_now) is true;  -- IS TRUE keeps the planner to the primary key
+    and (j.status = 'pending' and j.available_at <= c_now) is true;  -- IS TRUE makes the planner use the primary key
 end
 $$;
 
 comment on function mdm._postpone_suspects(bigint[], interval, interval) is
-  'Postpones those of these locked jobs that are ready, each by p_gap more than the one before. Private.';
+  'Postpones those of these locked jobs that are pending and due. The first job in the array is postponed by '
+  'p_first_delay, and each further one by p_gap more. Private.';
 
 create or replace function mdm._running_suspects(p_worker_id text)
 returns setof mdm.aa_job
@@ -73,8 +77,9 @@ $$;
 
 comment on function mdm._running_suspects(text) is 'The jobs of a worker that have been in several crashes. Private.';
 
--- A worker that has no suspect need not wait: it gets the next of each of its kinds at once. So short jobs are hardly
--- delayed, and a worker that exits after an empty claim leaves no suspect behind.
+-- Wakes the suspects whose postponement has ended. If the calling worker is not running any suspect, it need not wait
+-- for that: the next suspect of each of its kinds is woken at once. So short jobs are hardly delayed, and a worker that
+-- exits after an empty claim leaves no suspect behind.
 create or replace function mdm._wake_suspects(p_worker_id text, p_kinds text[], p_tenant_ids uuid[])
 returns int
 language plpgsql
