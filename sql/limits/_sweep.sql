@@ -1,18 +1,21 @@
--- The sweep visits every lock key and tenant limit that has waiting jobs, and wakes the jobs that may run. It is the
--- guarantee that no job stays parked: it reads only the current state, so it does not matter why a wake-up was missed.
--- It skips locked jobs instead of waiting, and the next sweep finds them. Claims run it, so it needs neither
--- maintenance nor a particular runner. Start reading at _sweep, the last function. Writes aa_job, aa_job_hold and
--- aa_job_sweep.
+-- The "sweep" visits every lock key and tenant limit that has waiting jobs, and wakes the jobs that may run. It is the
+-- guarantee that no job stays parked (hidden from claims, see _parking.sql). It reads only the current state, so it
+-- does not matter why a wake-up was missed. It skips locked jobs instead of waiting, and the next sweep finds them.
+-- Claims run the sweep, so it needs neither maintenance nor a particular runner. Start reading at _sweep, the last
+-- function. Writes aa_job, aa_job_hold, aa_job_refusal and aa_job_sweep.
 --
 -- One call does a "piece" of the sweep, of about a tenth of a second at most, so that it does not delay the claim's
--- jobs for long. If limits remain, it stores its position in aa_job_sweep, and any session can continue from there. A
--- login that is bound to tenants can wake only their jobs, so each "binding" (set of tenants) has its own position.
+-- jobs for long. If limits remain, it stores its position in aa_job_sweep, and any session can continue from there.
+-- Row-level security can restrict a login to a set of tenants, its "binding". Such a "bound" login can wake only the
+-- jobs of those tenants, so each binding has its own position.
 --
--- A round over many limits takes long, so each call first serves the requests for the limits that have just changed
--- (_wake_up_requests.sql). Those alone would miss the cases in which no job changes, such as a runner that exits.
+-- A full pass over many limits takes long. So each call first serves the "requests": rows that name the limits whose
+-- jobs have just changed (_wake_up_requests.sql). Requests alone would not be enough, because a job can become free to
+-- run although no job has changed, as when a runner exits.
 --
 -- Each session keeps its own timer in three settings: mdm.sweep_at is when it sweeps next (seconds since 1970),
--- mdm.sweep_is_slow says whether its last sweep was slow, and mdm.sweep_seconds how long that took.
+-- mdm.sweep_is_slow says whether its last sweep was slow, and mdm.sweep_seconds how long that took. After a slow piece
+-- there is also a "shared pause", which is stored in aa_job_sweep and applies to all sessions of the binding.
 
 create or replace function mdm._longest_sweep_pause()
 returns interval
@@ -24,7 +27,8 @@ as $$
 $$;
 
 comment on function mdm._longest_sweep_pause() is
-  'No pause between sweeps is longer. One that ends later means that the clock was set back, and is ignored. Private.';
+  'The upper bound for a pause between sweeps. A pause that ends further in the future means that the clock was set '
+  'back, and is ignored. Private.';
 
 create or replace function mdm._usual_sweep_pause()
 returns interval
@@ -36,7 +40,8 @@ as $$
 $$;
 
 comment on function mdm._usual_sweep_pause() is
-  'The longest pause after a fast sweep. During a shared pause, sessions still serve requests this often. Private.';
+  'The longest pause after a piece that took up to a tenth of a second. During a shared pause, sessions still serve '
+  'requests for wake-ups at this interval. Private.';
 
 create or replace function mdm._is_sweep_due(p_overdue_by interval)
 returns boolean
@@ -60,9 +65,9 @@ $$;
 
 comment on function mdm._is_sweep_forced() is 'Whether the caller wants a sweep whatever it costs. Private.';
 
--- A claim that found no job sweeps if the session's pause is over, or the caller has forced a sweep. It also sweeps
--- during the pause if its caller does not keep polling, unless sweeps are slow. Such a caller may take an empty claim
--- as the end of its work, and leave parked jobs behind.
+-- A claim that found no job sweeps if the session's pause is over, or if the caller has forced a sweep. If the caller
+-- does not keep polling, the claim sweeps even during the pause, unless sweeps are slow. The reason is that such a
+-- caller may take an empty claim as the end of its work, and would leave parked jobs behind.
 create or replace function mdm._should_empty_claim_sweep(p_keeps_polling boolean)
 returns boolean
 language plpgsql
@@ -144,7 +149,8 @@ language plpgsql
 as $$
 declare
   c_previous constant float8 := nullif(current_setting('mdm.sweep_seconds', true), '')::float8;
-  -- This sweep may have waited for a migration's lock, so count it as at most twice as slow as the one before.
+  -- This sweep may have been slow only because it waited for a migration's lock. So count it as at most twice as long
+  -- as the previous one, or as a tenth of a second if that is more.
   c_seconds constant float8 := least(date_part('epoch', p_duration), greatest(2 * c_previous, 0.1));
   c_duration constant interval := make_interval(secs => c_seconds);
   c_pause constant interval := greatest(least(100 * c_duration, mdm._usual_sweep_pause()), 5 * c_duration);
@@ -162,13 +168,16 @@ end
 $$;
 
 comment on function mdm._pause_sweeps(interval, boolean, bigint, text) is
-  'Starts the pause after a piece that took p_duration. After a slow or large one, stores it with the position. '
-  'Private.';
+  'Starts the pause after a piece that took p_duration. After a slow piece, or one of a large sweep (p_is_large), '
+  'stores the pause and the position in aa_job_sweep for all sessions of the binding. Private.';
 
--- Reads the shared pause and position, and tries to lock their row once the pause is over. Runners that received the
--- same notification claim at the same moment, and the lock lets only one of them do the next piece. The lock is not
--- needed if the pause ended more than c_grace ago, so a claim whose transaction stays open cannot stop all sweeps. A
--- bound login also observes the pause of the unbound ones (binding 0), because their sweeps cover its jobs too.
+-- Reads the shared pause and position from aa_job_sweep, and tries to lock that row once the pause is over. Runners
+-- that received the same notification claim at the same moment, and the lock lets only one of them do the next piece.
+-- If the pause ended more than c_grace ago, a session may sweep without the lock. Otherwise a claim that has the lock,
+-- and whose transaction stays open, would stop all sweeps.
+--
+-- A bound login also observes the pause of the logins that see all tenants (binding 0), because their sweeps cover its
+-- jobs too.
 create or replace function mdm._try_lock_sweep(p_binding bigint, out o_may_sweep boolean, out o_resume_after text)
 returns record
 language plpgsql
@@ -200,8 +209,13 @@ comment on function mdm._try_lock_sweep(bigint) is
   'Returns where the next piece starts, and whether this session may do it. It may not during a shared pause, or '
   'while another session is doing that piece. Private.';
 
--- Checks batches of lock keys and tenant limits, from p_after on, until there are no more or p_deadline has passed.
--- The first batch is always done, so that every piece makes progress. An error undoes the piece, and is recorded.
+-- First does three other tasks. It ends the delays of throttled jobs that have let others go first
+-- (_throttling_delays.sql), frees the keys and slots that dead runners still hold (_holds.sql), and wakes the jobs that
+-- were postponed after crashes (_suspects.sql).
+--
+-- Then checks batches of lock keys and tenant limits, from p_after on, until there are no more or p_deadline has
+-- passed. The first batch is always done, so that every piece makes progress. An error undoes the piece, and is
+-- recorded for the health view.
 create or replace function mdm._sweep_piece(
   p_worker_id text,
   p_kinds text[],
@@ -255,17 +269,17 @@ end
 $$;
 
 comment on function mdm._sweep_piece(text, text[], uuid[], text, timestamptz) is
-  'Drops holds, and wakes suspects and parked jobs. o_changes counts them all, and is NULL after an error. o_visited '
-  'counts the lock keys and tenant limits that were checked. o_resume_after is where to continue, or NULL at the end. '
-  'Private.';
+  'Ends delays of throttled jobs, drops holds, and wakes suspects and parked jobs. o_changes counts them all, and is '
+  'NULL after an error. o_visited counts the lock keys and tenant limits that were checked. o_resume_after is where '
+  'to continue, or NULL at the end. Private.';
 
--- Pauses the sweeps of all sessions after one was cancelled, as by a statement_timeout, and records an error from the
--- third cancel in a row. The next claim calls this instead of sweeping, so that it is not cancelled too, and gets its
--- jobs.
+-- Pauses the sweeps of all sessions after a sweep was cancelled, as by a statement_timeout. From the third cancel in a
+-- row on, it also records an error. The first claim after a cancel calls this instead of sweeping, so that it is not
+-- cancelled too, and can return its jobs.
 --
 -- A cancelled transaction is rolled back, so it can leave a trace only in a sequence, aa_job_sweep_cancels. A cancel
--- makes the value odd, and this function raises it to the next even number. Half of that is the number of cancels in a
--- row. A successful sweep resets it to 0.
+-- makes the sequence's value odd, and this function raises it to the next even number. Half of that number is the count
+-- of cancels in a row. A successful sweep resets the value to 0.
 create or replace function mdm._pause_cancelled_sweeps(p_flagged bigint, p_until timestamptz)
 returns void
 language plpgsql
@@ -285,7 +299,7 @@ begin
     perform mdm._store_sweep_position(0, p_until, (mdm._sweep_position(0)).resume_after);
   exception
     when lock_not_available then
-      null;  -- the same table lock may have cancelled the sweep; this session's own timer is set anyway
+      null;  -- the table lock that cancelled the sweep may still be held; this session's own timer is set anyway
   end;
 end
 $$;
@@ -293,11 +307,13 @@ $$;
 comment on function mdm._pause_cancelled_sweeps(bigint, timestamptz) is
   'Starts the pause after a cancelled sweep. p_flagged is the odd value of mdm.aa_job_sweep_cancels. Private.';
 
--- Normally does one piece, unless sweeps are paused or another session is at it, and then starts the next pause.
+-- Normally does one piece, and then starts the next pause. It does nothing if sweeps are paused, or if another session
+-- is doing that piece.
 --
 -- With p_is_whole, which is for a worker that is about to exit, it ignores the pause and the usual time limit. It
--- finishes the sweep in progress, and then does another from the first name, so that every limit is visited. It stops
--- early only at half of the statement_timeout, and then sets mdm.claim_again to ask the caller for another claim.
+-- finishes the sweep in progress. If that sweep had begun earlier, it then does another from the first limit on, so
+-- that this call visits every limit. It stops early only when half of the statement_timeout has passed, and then sets
+-- mdm.claim_again to ask the caller for another claim.
 create or replace function mdm._continue_sweep(
   p_binding bigint,
   p_worker_id text,
@@ -343,13 +359,13 @@ end
 $$;
 
 comment on function mdm._continue_sweep(bigint, text, text[], uuid[], boolean, timestamptz) is
-  'Does the next piece of a sweep, or a whole one. Returns how many holds it dropped and jobs it woke, or NULL after '
-  'an error, and whether it has swept at all. Private.';
+  'Does the next piece of a sweep, or a whole sweep. Returns the number of changes as _sweep_piece counts them (NULL '
+  'after an error), and whether it has swept at all. Private.';
 
--- Serves the requests for wake-ups, and then goes on with the sweep. The pause that sessions share does not apply to
--- requests, because more workers produce more requests, and so must also serve more. If some are left, the session's
--- next claim goes on with them. The time limit for requests counts from the start of the statement, because a claim can
--- get here several times.
+-- Serves the requests for wake-ups, and then goes on with the sweep. The shared pause does not apply to requests,
+-- because more workers produce more requests, and so must also serve more. If requests are left when the time is up,
+-- the session's next claim goes on with them. The time limit for requests counts from the start of the statement,
+-- because one claim can call this function several times.
 create or replace function mdm._sweep(p_worker_id text, p_kinds text[], p_tenant_ids uuid[], p_is_whole boolean)
 returns int
 language plpgsql
@@ -403,6 +419,6 @@ end
 $$;
 
 comment on function mdm._sweep(text, text[], uuid[], boolean) is
-  'Serves requests for wake-ups, and does the next piece of a sweep, or a whole one: drops the holds of runners that '
-  'are gone, and wakes the parked jobs that may run. Returns how many of both. The other arguments are those of the '
-  'calling claim. Private.';
+  'Serves requests for wake-ups, and does the next piece of a sweep, or a whole sweep (p_is_whole): drops the holds '
+  'of runners that are not alive, and wakes the jobs that may run. Returns the number of holds dropped plus jobs '
+  'woken. The other arguments are those of the calling claim. Private.';

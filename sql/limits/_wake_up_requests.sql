@@ -1,22 +1,29 @@
--- Checks the lock keys and tenant limits that have just changed, so that their next jobs need not wait until the sweep
--- gets to them. Start reading at _serve_wake_ups, the last function. Writes aa_job, aa_job_wake_up and
+-- Checks the lock keys and tenant limits whose jobs have just changed, and wakes their next jobs. Those jobs are parked
+-- (hidden from claims, see _parking.sql), and would otherwise have to wait until the periodic sweep over all limits
+-- (_sweep.sql) gets to them. Start reading at _serve_wake_ups, the last function. Writes aa_job, aa_job_wake_up and
 -- aa_job_wake_up_scan.
 --
--- A transaction cannot reliably wake the next job itself, because it does not see the others that are open: a claim may
--- be parking that job, or a second completion may be freeing another slot. So every change to a limit's jobs, parking
--- included, also leaves a "request" with the limit's name (_request_wake_ups). A request commits with its change, and a
--- later claim reads the state after taking it. The check for the last change therefore sees all the others. Parking
--- leaves none if a lock ensures that another change follows (_lock_jobs_ahead).
+-- A transaction that frees a key or slot cannot reliably wake the next job itself, because it does not see other open
+-- transactions: a claim may be parking that job, or a second completion may be freeing another slot. So every change to
+-- a limit's jobs, parking included, also leaves a "request": a row of aa_job_wake_up with the limit's name
+-- (_request_wake_ups). A request commits together with its change. A later claim "serves" it, by deleting the request
+-- and then reading the limit's state. So the claim that serves the request of the last change to commit sees all the
+-- other changes too. Parking leaves no request if a lock ensures that another change, with a request of its own,
+-- commits later (_lock_jobs_ahead).
 --
--- A request only says where to look. An extra one is harmless, and the sweep makes up for one that is lost.
+-- A request only says where to look. An extra request is harmless, and the sweep makes up for one that is lost.
 --
--- Rejected: with a lock on the limit, a completion would wait for claims, and its open transaction would stop the other
--- keys that share the lock. A list of recent keys in the session is lost behind a pooler, and misses a late commit.
+-- Rejected: locking the limit in each completion. A completion would have to wait for claims, and while its transaction
+-- stayed open, it would stop all other keys that hash to the same lock. Also rejected: keeping a list of recently
+-- changed keys in the session. That list is lost behind a connection pooler, and misses a change that commits late.
 
--- Under an old snapshot, the requests that were served stay behind as dead entries, and a bound login has to read past
--- the requests of tenants without a worker. In both cases, a scan starts where the last complete one ended. All
--- sessions share that position, because a new session would otherwise have to read from the start. A position that is
--- ahead of this server's transaction IDs was restored from another server, and is ignored.
+-- A scan for requests normally starts at the oldest, which is slow in two cases. While an old snapshot is open, as
+-- during a backup, the requests that were served stay behind as dead index entries. And a login that row-level security
+-- restricts to a set of tenants (its "binding") has to read past the requests of other tenants, which pile up if those
+-- have no worker. In both cases, a scan starts where the last complete scan ended.
+--
+-- All sessions of a binding share that position, because a new session would otherwise have to read from the start. A
+-- position that is ahead of this server's transaction IDs was restored from another server, and is ignored.
 create or replace function mdm._last_wake_up_scan(p_binding bigint)
 returns mdm.aa_job_wake_up_scan
 language plpgsql
@@ -37,9 +44,11 @@ $$;
 
 comment on function mdm._last_wake_up_scan(bigint) is 'The latest row of aa_job_wake_up_scan for a binding. Private.';
 
--- p_snapshot must have been taken before the scan. The scan has not served the requests of its own transaction, and a
--- snapshot does not list that transaction, so it is added to the open ones. Earlier rows are not deleted here, because
--- the old snapshot would keep them anyway.
+-- The position consists of p_snapshot's xmax and the transactions that it lists as open. The next scan reads only the
+-- requests of those transactions, and of all from xmax on. So p_snapshot must have been taken before the scan that has
+-- just ended. That scan has not served the requests of its own transaction, which a snapshot does not list as open, so
+-- this function adds it to the open ones. Earlier positions are not deleted here, because the old snapshot would keep
+-- their rows anyway.
 create or replace function mdm._store_wake_up_scan(p_binding bigint, p_snapshot pg_snapshot)
 returns void
 language plpgsql
@@ -81,11 +90,13 @@ end
 $$;
 
 comment on function mdm._drop_wake_up_scans(int) is
-  'Deletes up to p_limit positions once no old snapshot is held, and returns how many. Private.';
+  'Deletes up to p_limit rows of aa_job_wake_up_scan, unless an old snapshot is still open, and returns how many. '
+  'Private.';
 
--- Takes the oldest requests, and finds a waiting job for each of their limits. Most have none, which costs one index
--- probe. A bound login takes only the requests of its tenants, because it can wake no other jobs. No transaction
--- takes its own requests, as those have to be checked after its commit.
+-- Deletes the oldest requests, and finds a waiting job for each limit that they name. Most of those limits have no
+-- waiting job, and finding that out costs one index lookup. A login that is restricted to some tenants takes only their
+-- requests, because it can wake no other jobs. No transaction takes its own requests, because those have to be checked
+-- after its commit. p_is_held says whether an old snapshot is open.
 create or replace function mdm._take_wake_ups(
   p_scan mdm.aa_job_wake_up_scan,
   p_is_held boolean,
@@ -155,7 +166,7 @@ begin
     select j.id
     from mdm.aa_job j
     where j.id = any (p_ids)
-      and (j.available_at = mdm._parked()) is true  -- IS TRUE keeps the planner to the primary key
+      and (j.available_at = mdm._parked()) is true  -- IS TRUE makes the planner use the primary key
       and mdm._limit_scope(j.limited_by) = p_scope);
 end
 $$;
@@ -163,10 +174,10 @@ $$;
 comment on function mdm._still_parked(bigint[], text) is
   'Those of the jobs that are parked for a limit of this scope. Private.';
 
--- Serves batches of requests until there are no more or p_deadline has passed. If the job to wake is locked, its limit
--- gets a new request, because the transaction that has the lock may end without changing the job. The caller is then
--- not told to go on, or it would keep retrying for as long as the lock is held. An error undoes the work, and is
--- recorded.
+-- Serves batches of requests until there are no more or p_deadline has passed. If a job to wake is locked, its limit
+-- gets a new request, because the transaction that has the lock may end without changing the job, and would then leave
+-- no request. In that case o_has_more is false, because the caller would otherwise keep retrying for as long as the job
+-- is locked. An error undoes the work, and is recorded for the health view.
 create or replace function mdm._serve_wake_ups(
   p_binding bigint,
   p_kinds text[],
