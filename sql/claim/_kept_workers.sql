@@ -1,17 +1,22 @@
--- Keeps a worker free for a member of a shared limit, so that it is there when its turn comes. Start reading at
--- _try_keep_worker. Writes aa_job_member_turn.
+-- Keeps a worker free for a member of a shared limit (one of the kinds that share it), so that the worker can take a
+-- job when that member's turn comes. _member_turns.sql has the queue in which members wait for their turns. Start
+-- reading at _try_keep_worker, the last function. Writes aa_job_member_turn.
 --
--- A claim whose member is refused fills its batch with other kinds. If those jobs are slow, the next slot goes to a
--- "rival": a member that only other workers serve. That would repeat for ever. So when such a worker comes back and is
--- refused again, its claims leave one place empty, for as long as it was away and within a bound. A member keeps one
--- worker at a time, and for no longer than it has gone without one. So it costs the other kinds at most half of one
--- worker's time, however large the fleet. In return, the limit does not wait for a busy worker.
+-- A claim that gets no slot for a member fills its batch with jobs of other kinds. If those jobs are slow, the worker
+-- is still busy ("away") when the limit's next slot becomes free, and the slot goes to a member that only other workers
+-- serve. That could repeat for ever. So when the worker comes back and again gets no slot, its claims return one job
+-- fewer than it asks for. They do so for as long as the worker was away, but for at most five seconds at a time.
 --
--- This holds for whole limits and those of tenants, but only for a caller that keeps polling: any other may take an
--- empty claim as the end of its work.
+-- Only one worker at a time is kept free for a member, and for no longer than the member has just gone without a kept
+-- worker. So a member costs the other kinds at most half of one worker's time, however many workers there are. In
+-- return, the limit does not leave a slot unused to wait for a busy worker.
 --
--- Rejected: keeping a slot until the worker is back idles the limit. Keeping the worker until the member has no more
--- jobs lets a backlog under a low rate stop all other kinds.
+-- This applies both to the limit as a whole and to each tenant's share of it. It applies only to a caller that keeps
+-- polling, because any other caller may take an empty claim as the end of its work.
+--
+-- Rejected: reserving a slot until the worker is back, which leaves the limit's capacity unused. Also rejected: keeping
+-- the worker free until the member has no more jobs, because a backlog under a low rate would then stop all the
+-- worker's other kinds.
 
 create or replace function mdm._members_of_partly_served_limits(p_kinds mdm.aa_job_kind[], p_served_kinds text[])
 returns mdm.aa_job_kind[]
@@ -31,10 +36,11 @@ end
 $$;
 
 comment on function mdm._members_of_partly_served_limits(mdm.aa_job_kind[], text[]) is
-  'Those of a claim''s kinds that share a limit with a kind that it does not serve; NULL = none. Private.';
+  'Those of a claim''s kinds that share a limit with some kind that the claim does not serve; NULL = none. Private.';
 
--- The setting has the epoch at which this session's claim filled up without a job of the limit, or Infinity if its last
--- claim did not. A session without the setting counts as having been away for long. Inlined.
+-- If the session's last claim filled its batch without any job of this shared limit, the setting has the time of that
+-- claim, in seconds since 1970. Otherwise it is Infinity, which means that the worker is not away. A session without
+-- the setting counts as having been away for a long time. Inlined.
 create or replace function mdm._away_setting(p_shared_limit text)
 returns text
 language sql
@@ -45,7 +51,8 @@ as $$
 $$;
 
 comment on function mdm._away_setting(text) is
-  'The setting that says since when a session''s workers are busy outside a shared limit. Private.';
+  'The name of the setting that says since when a session''s workers have all been busy with jobs outside a shared '
+  'limit. Private.';
 
 create or replace function mdm._remember_absence(p_members mdm.aa_job_kind[], p_ids bigint[], p_is_full boolean)
 returns void
@@ -62,9 +69,16 @@ end
 $$;
 
 comment on function mdm._remember_absence(mdm.aa_job_kind[], bigint[], boolean) is
-  'At the end of a claim, stores in the session whether it has left a worker for each shared limit. Private.';
+  'At the end of a claim, records in the session, for each shared limit, whether the claim has filled its batch with '
+  'only jobs outside that limit, and if so when. Private.';
 
--- Without a rival at work, the slot will still be free when the worker comes back. p_scope is kind or tenant.
+-- Keeping a worker free for p_member is worthwhile only if both of these hold:
+--   - The limit could let a job start by p_until: its size is not zero, and it has a token by then if it needs one.
+--   - Another member competes for the slot. That is a member which this claim does not serve, which is not paused, and
+--     which has a running job or is waiting for the limit. Without such a member, the slot will still be free when the
+--     worker comes back.
+--
+-- p_scope is 'kind' for the limit as a whole, or 'tenant' for the share of p_tenant_id.
 create or replace function mdm._is_turn_worth_waiting_for(
   p_member mdm.aa_job_kind,
   p_scope text,
@@ -105,10 +119,14 @@ end
 $$;
 
 comment on function mdm._is_turn_worth_waiting_for(mdm.aa_job_kind, text, uuid, text[], timestamptz) is
-  'Whether a shared limit can have a slot by p_until, for which a rival of this member competes. Private.';
+  'Whether a shared limit can have a slot by p_until, and a member that only other workers serve competes with '
+  'p_member for that slot. Private.';
 
--- Call this when the batch is full, but has no job of the member's limit. The claim has refused the member if it
--- has entered it in the limit's queue since p_now, or has parked a job of it for a tenant's share of the limit.
+-- Call this when the batch is full, but has no job of the member's shared limit. A worker is kept free only if this
+-- claim has tried and failed to get a slot for the member. That shows in one of two ways, which are the two branches of
+-- the union:
+--   - The whole limit had no slot, so the claim has entered the member in the limit's queue since p_now.
+--   - A tenant's share of the limit had no slot, so the claim has parked (set aside) a job of the member.
 create or replace function mdm._renew_busy_member(
   p_worker_id text,
   p_member mdm.aa_job_kind,
@@ -125,7 +143,7 @@ declare
     nullif(current_setting(mdm._away_setting(p_member.shared_limit), true), '')::float8);
   v_turn mdm.aa_job_member_turn := (select t from mdm._turn_of_member(p_member.job_kind) t);
   c_is_queued constant boolean := (v_turn.asked_at >= p_now and v_turn.expires_at > v_turn.asked_at) is true;
-  -- A time beyond the bound means that the clock was set back.
+  -- Ignore a time that is more than c_longest ahead, which means that the clock was set back.
   c_kept_until constant timestamptz := case
     when v_turn.worker_kept_until <= clock_timestamp() + c_longest then v_turn.worker_kept_until
   end;
@@ -165,11 +183,14 @@ end
 $$;
 
 comment on function mdm._renew_busy_member(text, mdm.aa_job_kind, text[], bigint[], timestamptz) is
-  'Begins to keep a worker for a refused member whose worker has been away, or else lets its entry in the queue expire '
-  'in a moment. Returns the entry. Private.';
+  'Begins to keep this worker free for a member that got no slot, if the worker has been away. Otherwise, unless the '
+  'worker is already being kept free, lets the member''s entry in the queue expire in a moment, so that the limit does '
+  'not wait for a busy worker. Returns the entry. Private.';
 
--- No place is kept from a more urgent job, or once the member has no job left. Nor is one needed if the batch has a job
--- of the same limit, because that worker will free a slot itself.
+-- The worker is not kept free in these cases:
+--   - Every job in the batch is more urgent than the member's job, so a more urgent job would have to be left out.
+--   - The member has no job left that waits for the limit.
+--   - The batch has a job of the same shared limit. When that job ends, its worker and a slot become free together.
 create or replace function mdm._try_keep_worker(
   p_worker_id text,
   p_members mdm.aa_job_kind[],
@@ -201,5 +222,5 @@ $$;
 
 comment on function mdm._try_keep_worker(
   text, mdm.aa_job_kind[], text[], mdm._claim_lane[], bigint[], bigint[], timestamptz) is
-  'Returns whether the full batch p_ids must leave a place empty for one of these members, and renews their entries. '
-  'Private.';
+  'Returns whether the full batch p_ids must be one job smaller, to keep a worker free for one of these members. Also '
+  'updates the members'' entries in the queues of their shared limits. Private.';

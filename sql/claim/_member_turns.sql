@@ -1,17 +1,23 @@
--- Lets the members of a full shared limit take turns, when different workers serve them. Without turns, the worker that
--- has just freed a slot would always be the first to ask for it again. Writes aa_job_member_turn.
+-- Lets the members of a full shared limit (the kinds that share it) take turns at its slots, when different workers
+-- serve them. Without turns, the worker that has just freed a slot would always be the first to ask for it again.
+-- Writes aa_job_member_turn.
 --
--- A claim that is refused enters its member in a queue. A claim of other members gets no room while one is ahead of it.
--- Among the members of one claim, the claim order decides instead. So they have their turn together, and then all go to
--- the back.
+-- When a claim gets no slot or token for a member, it enters that member in the limit's queue. While that member is
+-- ahead in the queue, claims for the other members get no slot. Among the members that one claim asks for, the usual
+-- order of jobs decides instead of the queue. So those members have their turn together, and then all go to the back.
 --
--- An entry shows that a worker has just asked, so it needs no registry. It expires unless the worker asks again, but
--- the member keeps its position for when it does. The limit waits only a moment for a worker that has taken other jobs
--- (_kept_workers.sql). It waits longer for one that sleeps between its claims. So after its turn, a member lets the
--- others go first for as long as it took to come back, and a slow worker costs them at most half of the time.
+-- An entry in the queue shows that a worker has just asked for the member, so there is no need to look in the registry
+-- of runners. The entry expires unless the worker asks again. The other members then stop waiting for this member, but
+-- it keeps its position for when its worker comes back.
 --
--- The entries only order the claims: the limit's lock and count keep them within it. So they are written without that
--- lock, and replaced like the rows of a bucket, without waiting.
+-- While the limit waits for a member, a free slot stays unused. If the member's worker has filled its batch with other
+-- jobs, the limit waits only a moment (_kept_workers.sql). It waits longer for a worker that sleeps between its claims.
+-- To make up for that, after its turn a member lets the others go first for as long as its worker took to ask again. So
+-- a slow worker costs the other members at most half of the time.
+--
+-- The entries only decide which claim goes first. It is the limit's lock, and the count of running jobs under that
+-- lock, that keep the limit from being exceeded. So entries are written without that lock. Like the row of a token
+-- bucket, an entry is replaced with a delete and an insert, which never wait for another transaction.
 
 -- Inlined.
 create or replace function mdm._turn_of_member(p_job_kind text)
@@ -25,7 +31,9 @@ $$;
 
 comment on function mdm._turn_of_member(text) is 'The latest row of aa_job_member_turn for a kind, if any. Private.';
 
--- p_turn.id names the row to replace. A member without times has not waited for the whole limit.
+-- p_turn.id names the row to replace. The times in p_turn are NULL if the member has never been in the queue, because
+-- it has waited only for a tenant's share of the limit. They then default to the current time, so the entry has already
+-- expired and records only the kept worker.
 create or replace function mdm._replace_member_turn(p_turn mdm.aa_job_member_turn)
 returns void
 language plpgsql
@@ -52,8 +60,11 @@ $$;
 comment on function mdm._replace_member_turn(mdm.aa_job_member_turn) is
   'Stores a member''s entry, and deletes the previous one unless that is locked. Private.';
 
--- An entry lasts twice as long as the worker took to ask again, within bounds. p_waits is false for a member that has
--- got all the jobs that it wanted. p_priority is that of the refused jobs.
+-- An entry lasts twice as long as the worker took to ask again, but at least c_shortest and at most c_longest.
+--
+--   p_had_turn  the claim has got a job of the member's shared limit
+--   p_waits     false if the claim has got all the jobs that it wanted, so that the limit need not wait for the member
+--   p_priority  the priority of the jobs for which the claim got no slot
 create or replace function mdm._store_member_turn(
   p_job_kind text,
   p_had_turn boolean,
@@ -67,14 +78,15 @@ declare
   c_longest constant interval := interval '10 seconds';
   c_now constant timestamptz := clock_timestamp();
   v_turn mdm.aa_job_member_turn := (select t from mdm._turn_of_member(p_job_kind) t);
-  -- NULL if the row is old, or the clock was set back.
+  -- The time since a worker last asked for this member. NULL if that is over c_longest ago, or the clock was set back.
   c_absence constant interval := case
     when v_turn.asked_at between c_now - c_longest and c_now then c_now - v_turn.asked_at
   end;
   c_was_queued constant boolean := (v_turn.asked_at < least(v_turn.expires_at, c_now)) is true;
   c_was_awaited constant boolean := c_absence is not null and v_turn.expires_at > c_now;
 begin
-  -- Above READ COMMITTED a claim is always refused, so its member would stay at the front for ever.
+  -- After a turn, a member that was not in the queue needs no entry. And no member is entered above READ COMMITTED: a
+  -- claim never gets a slot of a limit there, so the member would stay at the front of the queue for ever.
   if (p_had_turn and not c_was_queued) or not mdm._is_read_committed() then
     return;
   end if;
@@ -97,14 +109,19 @@ end
 $$;
 
 comment on function mdm._store_member_turn(text, boolean, boolean, bigint) is
-  'Enters a member in the queue of its shared limit or renews its entry. After a turn, moves it to the back. Private.';
+  'Enters a member in the queue of its shared limit, or renews its entry. After a turn, moves the member to the back. '
+  'Private.';
 
--- Another member is ahead if its next job has a better priority, or the same priority and it has waited longer. It
--- counts only while it has a due job that it could start, and is limited as a whole. A member that only a cool-down had
--- limited no longer passes its turn on, so its entry would hold up the others.
+-- Another member is ahead of this claim's members if its next job has a lower priority number, or if the priority is
+-- the same and that member has waited longer. It counts only while it has a due job that it could start, and while it
+-- is limited for all tenants together (_needs_room). The second condition matters if a cool-down was the only such
+-- limit, and has ended. The member's claims then do not move it to the back of the queue, so its entry would hold up
+-- the others.
 --
--- A job that will not start lends its priority to neither side. That is one of a member that its own limit stops, or
--- one that is more urgent than any that a worker has asked for, because its tenant has no worker.
+-- When the priorities are compared, two sorts of job are ignored, because they will not start:
+--   - The jobs of a member that is stopped by a limit of its own, whether or not this claim serves it.
+--   - A job of the other member that is more urgent than the priority in that member's entry. No worker has asked for a
+--     slot for that job, as happens when its tenant has no worker.
 create or replace function mdm._is_another_members_turn(
   p_limit mdm._limit,
   p_lanes mdm._claim_lane[],
@@ -146,7 +163,8 @@ end
 $$;
 
 comment on function mdm._is_another_members_turn(mdm._limit, mdm._claim_lane[], bigint) is
-  'Whether a claim with these lanes must leave a shared limit to a member that it does not serve. Private.';
+  'Whether a claim with these lanes must leave the free slots of a shared limit to a member that it does not serve. '
+  'Private.';
 
 -- p_wants_more: the batch is short, so the worker would have taken more jobs.
 create or replace function mdm._pass_member_turns(
@@ -181,4 +199,5 @@ end
 $$;
 
 comment on function mdm._pass_member_turns(mdm.aa_job_kind[], mdm._claim_lane[], bigint[], boolean) is
-  'At the end of a claim, moves its members to the back in each shared limit that has given it a job. Private.';
+  'At the end of a claim, for each shared limit of which the claim has got a job, moves the members that the claim '
+  'asked for to the back of that limit''s queue. Private.';

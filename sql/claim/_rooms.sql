@@ -1,10 +1,15 @@
--- The room of a kind: how many more of its jobs the batch may have. A kind that is limited as a whole (see
--- _needs_room) has room for its free slots and tokens, as far as its shared limit has room too. Any other kind has
--- unlimited room, unless the claim closes it.
+-- Keeps a claim within the limits that apply to a whole kind, for all tenants together. The "room" of a kind is its
+-- remaining capacity: how many more of its jobs the claim's batch may have. For a kind with such a limit (a "capped"
+-- kind, see _needs_room), that is as many as it has free slots and rate tokens for, but no more than its shared limit
+-- allows. Any other kind has unlimited room, unless the claim sets it to zero with _close_room.
 --
--- _lock_next_jobs passes the rooms from call to call, starting with '{}', and only this file looks inside. For a kind,
--- they have the room that is left, and a kind without an entry is not capped or has not won a place yet. For a shared
--- limit, they have the room that it had for the whole batch.
+-- A "place" is a slot in the batch, and a "lane" is the due jobs of one kind at one priority. _divide_places gives
+-- places to lanes, and _fit_places here takes back the places that exceed a kind's room.
+--
+-- The rooms are a JSON object, {name of a kind or shared limit: number of jobs}. _lock_next_jobs passes it from call to
+-- call, starting with '{}', and only this file looks inside. A kind's entry is the room that is still left. A kind has
+-- no entry if it is not capped, or has not won a place yet. A shared limit's entry is never reduced: it is the room
+-- that the limit had for the whole batch.
 --
 -- Locks the rows of aa_job_lock for the limits of those kinds, and writes aa_job_member_turn.
 
@@ -24,7 +29,7 @@ $$;
 
 comment on function mdm._count_jobs_of(bigint[], text[]) is 'How many of the jobs have one of these kinds. Private.';
 
--- p_lane_nos is a result of _divide_places. Also returns the kinds that have lost a place, NULL = none.
+-- p_lane_nos is a result of _divide_places. o_cut_kinds are the kinds that have lost a place; NULL = none.
 create or replace function mdm._cut_places(
   p_lanes mdm._claim_lane[],
   p_lane_nos int[],
@@ -49,12 +54,15 @@ end
 $$;
 
 comment on function mdm._cut_places(mdm._claim_lane[], int[], text[], bigint) is
-  'Leaves these kinds only the first p_room of the places that they have won together. Private.';
+  'Of all the places that these kinds have won together, keeps the first p_room and removes the rest. Private.';
 
--- Locks the limits that have no entry in p_rooms yet, and counts their room. Shared limits go first. A claim that must
--- give way to another member takes no lock at all, or it could keep that member from its turn.
+-- Locks the limits that have no entry in io_rooms yet, and counts their room. Shared limits are handled before their
+-- members (the kinds that share them). If it is the turn of a member that this claim does not serve, the shared limit
+-- gets no room, and this claim takes no lock for that limit or its members. Otherwise a concurrent claim for that other
+-- member could find the limit locked, and miss its turn.
 --
--- p_ahead is the number of extra candidates for a look-ahead. They are never started, so they need no room and no turn.
+-- p_ahead is the number of extra candidates that the claim locks only to park the blocked ones (a look-ahead, see
+-- _rounds.sql). They are never started, so they do not count against the room, and need not wait for a member's turn.
 create or replace function mdm._lock_rooms(
   p_job_kinds text[],
   p_lanes mdm._claim_lane[],
@@ -92,10 +100,10 @@ $$;
 comment on function mdm._lock_rooms(text[], mdm._claim_lane[], bigint, bigint[], int, jsonb) is
   'Adds the limits of these kinds to the rooms, and returns those limits, each shared one after its members. Private.';
 
--- Applies max_running and max_rate to the result of _divide_places: a kind keeps only as many places as it has free
--- slots and tokens, and then the members of a shared limit keep only as many as that has. A kind's limits are locked
--- the first time that it wins a place. Locking any earlier would let a claim that fills up with other kinds keep other
--- workers from claiming this kind.
+-- Applies max_running and max_rate to the result of _divide_places. First, each kind keeps only as many places as it
+-- has free slots and tokens. Then the members of a shared limit together keep only as many places as the shared limit
+-- has slots and tokens. A kind's limits are locked the first time that the kind wins a place. If they were locked
+-- earlier, a claim that fills its batch with other kinds would needlessly keep other workers from claiming this kind.
 create or replace function mdm._fit_places(
   p_lanes mdm._claim_lane[],
   p_taken_ids bigint[],
@@ -135,7 +143,9 @@ begin
     io_lane_nos := v_cut.o_lane_nos;
     o_cut_kinds := o_cut_kinds || v_cut.o_cut_kinds;
     if v_is_shared and v_room <= 0 and v_cut.o_cut_kinds is not null then
-      -- These members have been refused. Close their rooms, and let them wait unless the claim has had its turn.
+      -- The shared limit has no room for these members, so this claim takes no more of their jobs. Enter them in the
+      -- limit's queue (_member_turns.sql), unless the batch already has a job of this limit, which counts as their
+      -- turn.
       io_rooms := io_rooms || (select jsonb_object_agg(k.job_kind, 0) from unnest(v_cut.o_cut_kinds) k (job_kind));
       perform mdm._store_member_turn(k.job_kind, p_had_turn => false, p_waits => true, p_priority => c_priority)
       from unnest(v_cut.o_cut_kinds) k (job_kind)
@@ -148,7 +158,7 @@ $$;
 comment on function mdm._fit_places(mdm._claim_lane[], bigint[], int, int[], jsonb) is
   'Takes away the places for which a limit with max_running or max_rate has no room, and names their kinds. Private.';
 
--- Inlined, like the next two.
+-- Inlined, like the next two functions.
 create or replace function mdm._use_room(p_rooms jsonb, p_lane mdm._claim_lane, p_jobs int)
 returns jsonb
 language sql
@@ -160,7 +170,7 @@ as $$
 $$;
 
 comment on function mdm._use_room(jsonb, mdm._claim_lane, int) is
-  'The rooms after the batch has taken this many jobs from a capped lane. Private.';
+  'Subtracts p_jobs, which the batch has taken from this lane, from the room of the lane''s kind. Private.';
 
 create or replace function mdm._close_room(p_rooms jsonb, p_lane mdm._claim_lane)
 returns jsonb
@@ -172,7 +182,7 @@ as $$
 $$;
 
 comment on function mdm._close_room(jsonb, mdm._claim_lane) is
-  'The rooms with none left for the kind of this lane, whether or not it is capped. Private.';
+  'Sets the room of this lane''s kind to zero, whether or not the kind has a limit. Private.';
 
 create or replace function mdm._is_out_of_room(p_rooms jsonb, p_lane mdm._claim_lane)
 returns boolean

@@ -2,14 +2,14 @@
 -- at _lock_round_robin, near the end. Normally it searches for the next tenants with due jobs (_next_turns), and locks
 -- their jobs (_take_turns).
 --
--- Within a priority, tenants take turns in the order of their IDs, each with its oldest job. In this file a "turn" is a
--- value of aa_job.turn_of, which is normally the job's tenant ID. Jobs without a tenant share the last turn. Jobs that
--- were enqueued before the kind became fair ("early jobs") have a NULL turn_of, and share the first turn. The arrays of
--- turns come with two parallel ones: "sinces" has the time from which to scan each tenant's jobs, and "first_ids" the
--- ID of its first job, if known.
+-- Turns are taken within a lane, which is the due jobs of one kind at one priority. The tenants go in the order of
+-- their IDs, each with its oldest job. In this file a "turn" is a value of aa_job.turn_of, which is normally the job's
+-- tenant ID. Jobs without a tenant share the last turn. Jobs that were enqueued before the kind became fair ("early
+-- jobs") have a NULL turn_of, and share the first turn. An array of turns comes with two parallel arrays: "sinces" has
+-- the time from which to scan each tenant's jobs, and "first_ids" has the ID of each tenant's first job, if known.
 --
--- Each session remembers the tenant that it served last in a setting. A shared cursor would be a row that all claims
--- have to update.
+-- Each session uses a setting to remember the tenant that it served last. A position that all sessions shared would be
+-- a row that every claim has to update.
 
 create or replace function mdm._first_turn()
 returns uuid
@@ -37,15 +37,17 @@ comment on function mdm._last_turn() is 'The turn of the jobs without a tenant. 
 -- from each tenant to the first job of the next, however many jobs they have. A tenant whose first job is not due
 -- counts as "idle", and the search gives up after p_most_idle of those.
 --
--- A probe must not run into a tenant that has a floor, because it would read that tenant's dead index entries. So each
--- step looks up the next such tenant (f), and takes the first of these that gives a row:
+-- While an old snapshot keeps dead index entries from being removed, a busy tenant has a "floor": a time before which
+-- it has no pending job. A probe must not run into such a tenant, because it would read all the dead entries before
+-- that time. So each step looks up the next tenant that has a floor (f), and takes the first of these that gives a row:
 --   1. The first job of a tenant before f.
 --   2. The first job of f, searched from its floor on.
---   3. A placeholder that counts f as idle, so that the next step starts behind it.
+--   3. A placeholder that counts f as idle, so that the next step starts after f.
 -- If no further tenant has a floor, p_until takes the place of f.
 --
--- If p_most_idle is NULL, the first probe scans along the index to the next due job instead. That is far cheaper for
--- each idle tenant, but reads the index entries of all its delayed and parked jobs.
+-- If p_most_idle is NULL, the search never gives up, and the probe in 1 scans along the index to the next due job
+-- instead of stopping at each tenant. That is far cheaper for each idle tenant, but reads the index entries of all that
+-- tenant's delayed and parked (blocked) jobs.
 create or replace function mdm._turns_up_to(
   p_lane mdm._claim_lane,
   p_after uuid,
@@ -119,11 +121,11 @@ end
 $$;
 
 comment on function mdm._turns_up_to(mdm._claim_lane, uuid, uuid, int, int, mdm._horizon) is
-  'Up to p_wanted tenants with a due job, after one and up to another, and the times and IDs of those jobs. It gives '
-  'up after p_most_idle tenants that have none. Private.';
+  'Up to p_wanted tenants with a due job, after p_after and up to p_until, and the due time and ID of the first job of '
+  'each. Gives up after p_most_idle tenants that have no due job. Private.';
 
--- Goes once round the circle of tenants: from behind p_after up to the last turn, and then from the first turn back to
--- p_after. It stops early once it has p_wanted tenants. o_saw_all says that it completed the circle.
+-- Goes once round the circle of tenants: from the tenant after p_after up to the last turn, and then from the first
+-- turn up to p_after. It stops early once it has p_wanted tenants. o_saw_all says that it completed the circle.
 create or replace function mdm._turns_of_round(
   p_lane mdm._claim_lane,
   p_after uuid,
@@ -233,8 +235,8 @@ comment on function mdm._next_turns(mdm._claim_lane, uuid, int, boolean) is
   'Up to p_wanted of the next tenants with a due job in a lane; the times of those jobs, and their IDs if known; '
   'where the search ended; and whether it went all the way round. Private.';
 
--- A claim that names its tenants needs no search, because it has a lane for each one with a due job. This sorts those
--- lanes into the order of their turns, starting behind p_after.
+-- A claim that names its tenants needs no search, because it has a lane for each tenant with a due job. This sorts
+-- those lanes into the order of their turns, starting with the tenant after p_after.
 create or replace function mdm._turns_of_lanes(
   p_lanes mdm._claim_lane[],
   p_after uuid,
@@ -259,11 +261,11 @@ $$;
 comment on function mdm._turns_of_lanes(mdm._claim_lane[], uuid) is
   'Like _next_turns, for a claim that has a lane for each of its tenants. Private.';
 
--- Shares p_limit places among the tenants in p_turns, and locks their oldest jobs. If these are all the tenants with
--- due jobs (p_are_all), each pass of the loop gives every tenant an equal share (v_each), and a remainder goes to the
--- next tenants in order, one job each. A tenant that cannot fill its share drops out, and the next pass divides what it
--- left. If p_are_all is false, each tenant in p_turns gets at most one job, because other tenants may have due jobs
--- too.
+-- Locks up to p_limit jobs, divided among the tenants in p_turns, and takes each tenant's oldest jobs. If these are all
+-- the tenants with due jobs (p_are_all), each pass of the loop gives every tenant an equal share (v_each), and a
+-- remainder goes to the next tenants in order, one job each. A tenant that has too few jobs for its share drops out,
+-- and the next pass divides the unused part of that share. If p_are_all is false, each tenant in p_turns gets at most
+-- one job, because other tenants may have due jobs too.
 create or replace function mdm._take_turns(
   p_lane mdm._claim_lane,
   p_turns uuid[],
@@ -357,8 +359,8 @@ $$;
 comment on function mdm._take_turns(mdm._claim_lane, uuid[], timestamptz[], bigint[], boolean, int, bigint[], jsonb) is
   'Locks up to p_limit jobs of these tenants, in turn. Also returns the tenant that went last. Private.';
 
--- Searches for tenants and locks their jobs. That is repeated if it gives too few, as when other claims have locked
--- some.
+-- Searches for the next tenants and locks their jobs. If that gives too few jobs, as when other claims have locked some
+-- of them, it searches again, up to c_most_searches times in all.
 create or replace function mdm._lock_in_searched_turns(
   p_lanes mdm._claim_lane[],
   p_after uuid,
@@ -398,12 +400,14 @@ end
 $$;
 
 comment on function mdm._lock_in_searched_turns(mdm._claim_lane[], uuid, int, bigint[], jsonb, boolean) is
-  'Locks up to p_limit jobs of the tenants behind p_after, in turn. Also returns where the next claim goes on, and '
-  'whether a complete round ran out of jobs. Private.';
+  'Locks up to p_limit jobs of the tenants after p_after, in turn. Also returns the tenant after which the next claim '
+  'continues, and whether it went round all tenants without finding enough jobs. Private.';
 
--- Where a limit wakes the jobs, most tenants have only parked ones, and the others have one or two that are due. A
--- search would step over many idle tenants, and again whenever another claim has locked what it found. So this reads
--- all the due jobs once, and sorts them into turns: every tenant's first job, then every tenant's second, and so on.
+-- This is for a lane whose tenants are held back by a limit. Their jobs are parked, and are woken only as slots or
+-- tokens become free. So most tenants have no due job, and the others have one or two. A search from tenant to tenant
+-- would step over many idle tenants, and would have to start again whenever another claim had locked the jobs that it
+-- found. So this reads all the due jobs once, and sorts them into turns: every tenant's first job, then every tenant's
+-- second, and so on.
 create or replace function mdm._lock_in_sorted_turns(
   p_lane mdm._claim_lane,
   p_after uuid,
@@ -417,7 +421,7 @@ returns record
 language plpgsql
 as $$
 declare
-  c_most_jobs constant int := least(256 * p_limit, 1024);  -- with more, a search is cheaper
+  c_most_jobs constant int := least(256 * p_limit, 1024);  -- with more due jobs, a search by tenant is cheaper
   v_ids bigint[];
 begin
   with due as materialized (
@@ -455,11 +459,13 @@ end
 $$;
 
 comment on function mdm._lock_in_sorted_turns(mdm._claim_lane, uuid, int, bigint[], jsonb) is
-  'Like _lock_in_searched_turns, but returns NULL if the lane has many due jobs, or early ones. Private.';
+  'Like _lock_in_searched_turns, but locks nothing and returns NULL if the lane has many due jobs, or any that were '
+  'enqueued before the kind was fair. Private.';
 
 -- Locks up to p_limit jobs of a fair kind, with its tenants taking turns. p_lanes all have the same kind and priority:
--- either one lane for all tenants, or one for each tenant that the claim names. The round continues behind the tenant
--- served last: by this claim, or else by this session. A new session starts at a random position.
+-- either one lane for all tenants, or one for each tenant that the claim names. The turns continue after the tenant
+-- that this claim served last, or else after the tenant that this session served last. A new session starts at a random
+-- position.
 create or replace function mdm._lock_round_robin(
   p_lanes mdm._claim_lane[],
   p_limit int,
@@ -486,7 +492,8 @@ declare
   v_taken record;
   v_rest record;
 begin
-  -- Peek at the front of the lane: do all its due jobs fit into the batch, and is the oldest an early or a woken job?
+  -- Read the first few jobs of the lane, to learn whether all its due jobs fit into the batch, and whether the oldest
+  -- is an early job, or a job that was parked for a limit and has been woken.
   select count(*) <= c_few and c_lane.tenant_id is null as all_fit,
     (array_agg(h.turn_of))[1] is null as has_early_jobs,
     mdm._needs_admission(c_lane)
@@ -515,9 +522,9 @@ begin
   end if;
   io_last_turns := coalesce(io_last_turns, '{}') || jsonb_build_object(c_setting, v_last);
 
-  -- Fill the remaining places with the oldest jobs, whatever their tenant. Omit this if a complete round ran out of
-  -- jobs while some keys or tenants are skipped: the scan would have to read past their whole backlog, and could find
-  -- only early jobs.
+  -- Fill the rest of the batch with the oldest jobs, whatever their tenant. Omit this if the search went round all
+  -- tenants without finding enough jobs, and p_skipped excludes some keys or tenants. The scan would then have to read
+  -- past the whole backlog of those keys and tenants, and could find only early jobs.
   if cardinality(o_ids) < p_limit and c_lane.tenant_id is null and not (o_exhausted and p_skipped is not null) then
     v_rest := mdm._lock_oldest(c_lane, p_limit - cardinality(o_ids), p_taken_ids || o_ids, p_skipped);
     o_ids := o_ids || v_rest.o_ids;
@@ -533,7 +540,8 @@ end
 $$;
 
 comment on function mdm._lock_round_robin(mdm._claim_lane[], int, bigint[], jsonb, jsonb) is
-  'Like _lock_oldest, but the tenants take turns. io_last_turns has the settings for _remember_turns. Private.';
+  'Like _lock_oldest, but the tenants take turns. io_last_turns has the tenant that each lane served last, as {name of '
+  'a setting: tenant}, for _remember_turns to store. Private.';
 
 create or replace function mdm._remember_turns(p_last_turns jsonb)
 returns void

@@ -3,8 +3,8 @@
 -- not committed yet, the release would miss its jobs. So each claim holds this lock in shared mode, and a release
 -- waits.
 --
--- Any login can take any advisory lock, and could stall a worker that way. So both functions ignore the holders that
--- have no privilege to call claim_job.
+-- Any login can take any advisory lock, and could stall a worker that way. So _try_lock_worker and _await_claims ignore
+-- the holders that have no privilege to call claim_job.
 
 create or replace function mdm._worker_lock_class()
 returns int

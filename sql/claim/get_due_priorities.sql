@@ -1,4 +1,5 @@
--- Shows a worker what its next claim would start from, so that it can choose the kinds of that claim. Takes no locks.
+-- Shows a worker the most urgent priority that has a due job in each of its kinds, so that it can choose which kinds to
+-- ask for in its next claim. Takes no locks.
 create or replace function mdm.get_due_priorities(p_kinds text[], p_tenant_ids uuid[] default null)
 returns jsonb
 language plpgsql
