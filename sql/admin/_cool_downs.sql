@@ -1,5 +1,5 @@
 -- Ends cool-downs for an operator. The rows stay with an earlier end, so that the jobs resume without a burst. The
--- delays of refused jobs outlast their cool-downs, so they end even if none is in force. Writes aa_job_cool_down,
+-- delays of throttled jobs outlast their cool-downs, so they end even if none is in force. Writes aa_job_cool_down,
 -- aa_job_wake_up, and what _end_throttling_delays writes.
 
 create or replace function mdm._is_selected_scope(

@@ -1,7 +1,14 @@
--- Recording failed runs.
+-- Decides what becomes of a job whose run has failed: a retry, the dead letter queue, or being superseded by a newer
+-- job. fail_job and fail_jobs lock the jobs, and then call _fail_locked.
 
--- Decides what becomes of locked running jobs whose runs have failed. The ids must be sorted: width_bucket finds each
--- job's arguments by binary search. A join could reuse a plan cached for a much smaller table.
+-- Records the errors, and then gives each job the first outcome that applies:
+--   - It is marked done, if a newer job with its idempotency key supersedes it.
+--   - It is released without using an attempt, if a failover interrupted the run and the error is retryable.
+--   - It moves to the dead letter queue, if the error is not retryable or it has no attempts left.
+--   - It is retried after the requested delay, or else after its backoff.
+--
+-- The ids must be sorted, because width_bucket finds each job's position in the argument arrays by binary search. A
+-- join with the arrays could instead reuse a plan that was cached for a much smaller table.
 create or replace function mdm._fail_locked(
   p_job_ids bigint[],
   p_errors text[],
@@ -47,7 +54,8 @@ begin
     v_ended := array(select r.id from mdm._retire_superseded(v_keyed, p_actor_principal_id) r (id));
   end if;
 
-  -- A run that a failover interrupted keeps its attempt, and its position among the jobs of its lock key.
+  -- A job whose run a failover interrupted gets its attempt back, and keeps its position among the jobs of its lock
+  -- key.
   if v_after_failover then
     for v_job in
       select j.id, width_bucket(j.id, p_job_ids) as place

@@ -1,10 +1,13 @@
--- The rules for a long job that gives way: whether its limits allow that (_may_give_way), and where it returns to the
--- queue (_due_time_after_yield). These functions only read.
+-- A long job "gives way" when it saves its progress and returns to the queue, so that its worker can run another job.
+-- This file decides whether the job's limits allow that (_may_give_way), and at which position it returns to the queue
+-- (_due_time_after_yield). These functions only read.
 --
--- A job that has given way is an ordinary pending job. It holds no slot, and takes a token when it resumes. Only its
--- due time keeps it ahead of others, so it does not give way where that would not be enough.
+-- A job that has given way is an ordinary pending job. It holds no slot of a concurrency limit, and under a rate limit
+-- it needs a new token to resume. Only its due time keeps it ahead of other jobs. So it does not give way if it has to
+-- stay ahead and its due time cannot ensure that.
 --
--- Rejected: refunding its token, which another job can take, so that more jobs begin than the rate allows.
+-- Rejected: refunding the job's token when it gives way. Another job could take that token, and then more jobs would
+-- begin than the rate allows.
 
 create or replace function mdm._rates_of_job(p_job_id bigint)
 returns table (job_kinds text[], scope text, per_second double precision)
@@ -34,9 +37,10 @@ end
 $$;
 
 comment on function mdm._has_slow_rate(bigint) is
-  'Whether any rate of a job is too slow to resume it soon after it has given way. Private.';
+  'Whether any rate of a job allows less than one job in ten seconds, so that the job could not resume soon after '
+  'giving way. Private.';
 
--- Inlined.
+-- The planner inlines this function.
 create or replace function mdm._limits_of_one(p_job mdm.aa_job)
 returns table (job_kinds text[], scope text)
 language sql
@@ -51,7 +55,8 @@ as $$
 $$;
 
 comment on function mdm._limits_of_one(mdm.aa_job) is
-  'The limits that have only one slot for this job, as a whole (scope kind) or for its tenant. Private.';
+  'The concurrency limits that cover this job and allow only one running job, either for all tenants together (scope '
+  'kind) or for its tenant (scope tenant). Private.';
 
 create or replace function mdm._first_follower_at(p_job mdm.aa_job, p_job_kind text, p_scope text)
 returns timestamptz
@@ -86,11 +91,13 @@ end
 $$;
 
 comment on function mdm._first_follower_at(mdm.aa_job, text, text) is
-  'The earliest due time among the due and parked jobs of a kind that have the priority of p_job, and in the scope '
-  'tenant also its tenant; NULL = there is none. Private.';
+  'The earliest due time of the jobs of p_job_kind that could take the slot of p_job: those with its priority that are '
+  'due, or parked (taken out of the queue until a lock key or limit is free). If p_scope is tenant, only jobs of the '
+  'same tenant count. NULL = there is none. Private.';
 
--- Under a limit of one, the next job must not begin while this one is half done. An earlier due time ensures that
--- only while the slot is assigned in due order. So the job keeps its worker in the cases below, where it is not.
+-- Under a concurrency limit of one, the next job must not begin while this job is half done. Giving this job an earlier
+-- due time ensures that only if the slot always goes to the job that is due first. In the cases below it may not, so
+-- the job keeps its worker.
 create or replace function mdm._may_give_way(p_job mdm.aa_job)
 returns boolean
 language plpgsql
@@ -102,15 +109,16 @@ begin
     select
     from mdm._limits_of_one(p_job) l
     where case l.scope
-      -- The next job could pass while this one waits for a token of its lock key. And in a shared limit, the tenant's
-      -- slot can go to another member's job, whatever its due time.
+      -- A limit for the tenant: the next job could overtake this one while this one waits for a token of its lock key's
+      -- rate. And in a shared limit, the tenant's slot can go to a job of another kind, whatever its due time.
       when 'tenant' then exists (select from mdm._rates_of_job(p_job.id) r where r.scope = 'key')
         or exists (
           select
           from unnest(array_remove(l.job_kinds, p_job.job_kind)) m (job_kind)
           where mdm._first_follower_at(p_job, m.job_kind, l.scope) is not null)
-      -- Another job could pass if fair scheduling picks its tenant, if this job waits for a token that the other does
-      -- not need, or if some runner serves the other job but not this one.
+      -- A limit for all tenants together: another job could overtake this one if fair scheduling picks its tenant, if
+      -- this job waits for a token that the other does not need, or if some runner serves the other job but not this
+      -- one.
       else exists (select from mdm.aa_job_kind k where k.job_kind = any (l.job_kinds) and mdm._is_fair(k))
         or exists (select from mdm._rates_of_job(p_job.id) r where r.scope <> 'kind' or not l.job_kinds <@ r.job_kinds)
         or exists (
@@ -124,11 +132,15 @@ end
 $$;
 
 comment on function mdm._may_give_way(mdm.aa_job) is
-  'Whether a running job could resume soon under its rates, and keep its position under a limit of one. Private.';
+  'Whether a running job that gave way could resume soon under its rates, and would stay first in line for any '
+  'concurrency limit of one. Private.';
 
--- A job that gives way becomes due now, so that long jobs take turns and its run does not count as a long wait. But it
--- stays ahead of the jobs that would take its lock key or its only slot. A worker that does not ask _may_give_way can
--- also get here under a slow rate. Its job then keeps its position, so that it gets the next token.
+-- A job that gives way normally becomes due now. Long jobs then take turns, and the time that the job has run does not
+-- count as a long wait in the queue. But it gets an earlier time if it needs one to stay ahead of the jobs that would
+-- take its lock key, or the slot of a concurrency limit of one.
+--
+-- _may_give_way rules out a job with a slow rate, but a worker can call yield_job without asking. Such a job keeps its
+-- old due time, so that it gets the next token.
 create or replace function mdm._due_time_after_yield(p_job_id bigint)
 returns timestamptz
 language plpgsql

@@ -1,5 +1,6 @@
--- Decides which jobs recovery takes before their stale_ttl, because their runner is gone. report_sessions records the
--- facts. A worker that does not call it is never gone.
+-- Decides which jobs recovery may take before their stale_ttl is over, because their runner is "gone": it has stopped
+-- announcing itself, and its database sessions have ended. report_sessions records those sessions. A worker that does
+-- not call it never counts as gone.
 
 create or replace function mdm._gone_after()
 returns interval
@@ -23,16 +24,19 @@ as $$
 $$;
 
 comment on function mdm._longest_report_gap() is
-  'Returns the longest time between two announcements of a runner that does not count as a break. Private.';
+  'Returns the longest time that may pass between two announcements of a runner for it to count as connected without a '
+  'break. Private.';
 
 -- A runner is gone if it is silent and its sessions have ended. A frozen runner is silent too, but keeps its sessions.
--- The other conditions rule out what ends the sessions of live runners:
+-- A live runner can also lose its sessions, so further conditions rule out these cases:
 --
--- - A restart or failover changes the server's start time, and a crash empties the unlogged registry.
--- - During an outage nobody reports. So there must be a witness: a runner that is connected now, and has been for long
---   enough that the silent one could have reconnected.
--- - Runners may return from an outage far apart. So if any has had to reconnect during the silence, the witness must
---   have been connected throughout. Otherwise it may be newer, like the replacement of the only runner.
+--   - The server has restarted, failed over or crashed. A restart or failover changes the server's start time, which
+--     must match the recorded one. A crash empties the unlogged table aa_job_runner, where the runner must have a row.
+--   - An outage keeps all runners from reporting. So there must be a "witness": another runner that is connected now,
+--     and has been for so long that the silent runner could have reconnected too.
+--   - Runners reconnect after an outage at very different times. So if any runner has had to reconnect during the
+--     silence, the witness must have been connected since before the silence began. If none has, the witness may have
+--     connected later, as does a runner that replaces the only one.
 --
 -- A runner that was stopping when the server restarted is gone once its grace period is over. It needs no witness,
 -- because it will not reconnect.
@@ -67,7 +71,7 @@ begin
     select d.runner_id, (d.grace_ends_at < c_now - c_time_to_exit) is true
     from disconnected d
     where d.seen_at < c_now - mdm._gone_after()
-      and d.connected_since < c_now - mdm._gone_after()  -- it may be back, and about to announce itself
+      and d.connected_since < c_now - mdm._gone_after()  -- else it may be back, and about to announce itself
       and exists (
         select
         from fleet f
@@ -80,7 +84,7 @@ begin
       and k.grace_ends_at < c_now - c_time_to_exit;
 exception
   when insufficient_privilege then
-    return;  -- a host that hides the sessions must not stop the recovery after stale_ttl
+    return;  -- a hosted server may hide the sessions, which must not prevent the recovery after stale_ttl
 end
 $$;
 
@@ -88,11 +92,15 @@ comment on function mdm._gone_runners() is
   'Returns the silent runners whose sessions have all ended, and whether each was stopping and would have released '
   'its jobs by now. Private.';
 
--- A runner that is only cut off looks the same as a dead one, and its handlers go on. So a job that must not overlap or
--- repeat waits for its stale_ttl, unless the runner has stopped either way.
+-- A runner that is only cut off from the database looks the same as a dead one, but its handlers keep running. So two
+-- sorts of job wait for their stale_ttl: those that must not overlap with another (they have a lock key, or a
+-- concurrency limit of one), and those that must not run again (they are on their last attempt, or are Celery tasks).
+-- The exception is p_has_stopped: the runner was stopping and its grace period is over, so its handlers have ended
+-- whether it is dead or cut off.
 --
--- A runner that freezes while it stops outlives its grace period, and only its open sessions show that. After a restart
--- of the server nothing does, so a job that must not overlap waits then too.
+-- But a runner that freezes while it is stopping outlives its grace period, and only its open sessions show that. A
+-- restart of the server ends those sessions. So after a restart, a job that must not overlap waits in spite of
+-- p_has_stopped.
 create or replace function mdm._may_recover_early(p_job mdm.aa_job, p_kind mdm.aa_job_kind, p_has_stopped boolean)
 returns boolean
 language plpgsql
@@ -118,8 +126,8 @@ end
 $$;
 
 comment on function mdm._may_recover_early(mdm.aa_job, mdm.aa_job_kind, boolean) is
-  'Returns whether a job of a runner that is gone need not wait for its stale_ttl. A kind opts out with a stale_ttl '
-  'above the default. Private.';
+  'Returns whether a job whose runner is gone may be recovered before its stale_ttl is over. A kind opts out with a '
+  'stale_ttl above the default. Private.';
 
 create or replace function mdm._recover_or_release(p_job_ids bigint[], p_together bigint[], p_stopped_runners text[])
 returns table (job_id bigint, outcome text)
@@ -144,4 +152,5 @@ end
 $$;
 
 comment on function mdm._recover_or_release(bigint[], bigint[], text[]) is
-  'Like _recover_locked, but releases the jobs of p_stopped_runners, as these would have done themselves. Private.';
+  'Like _recover_locked, but releases the jobs of p_stopped_runners without using an attempt, as those runners would '
+  'have done themselves. Private.';

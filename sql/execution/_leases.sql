@@ -1,8 +1,10 @@
--- Locking jobs for the worker that holds their lease.
+-- Checks a worker's lease on a job, and locks the job for that worker. A lease is the right to end one attempt. Each
+-- claim gives the job a new lease_no, which the worker passes to every later call.
 
--- A transaction that has purged a tenant holds this advisory lock in shared mode. A setting would not do, because a
--- worker resets those before it completes a job. The lock only chooses the wording of an error, so it can do no harm
--- that any login may take it.
+-- A transaction that has purged a tenant holds this advisory lock in shared mode. From the lock, _raise_lease_lost can
+-- tell that a job has deleted itself by purging its own tenant. A session setting could not carry that fact, because a
+-- worker resets the settings before it completes a job. Any login can take the lock, but that does no harm, because it
+-- only changes the wording of an error.
 create or replace function mdm._purge_lock_class()
 returns int
 language sql
@@ -45,14 +47,16 @@ comment on function mdm._raise_lease_lost(bigint, bigint) is
   'Raises MJ001, with the detail gone, recovered, claimed again, stopped, already ended by this lease or purged by '
   'this transaction. Private.';
 
--- For calls that only read. A handler may go on for long in their transaction, and a lock would shut out a cancellation
--- until then. Whatever commits its work checks the lease again, under a lock.
+-- Checks the lease without a lock, for calls that only read. The handler may keep their transaction open for a long
+-- time, and a lock would block a cancellation until it ends. The call that finally commits the handler's work checks
+-- the lease again, under a lock.
 create or replace function mdm._require_lease(p_job_id bigint, p_lease_no bigint)
 returns void
 language plpgsql
 as $$
 begin
-  -- A standby may lag, and would report a lost lease or a missing step. It refuses the lock, so the worker reconnects.
+  -- A standby may lag, and would then wrongly report a lost lease or a missing step. So on a standby, try to lock the
+  -- job. That fails with an error, which makes the worker reconnect.
   if pg_is_in_recovery() then
     perform mdm.check_lease(p_job_id, p_lease_no);
   elsif mdm.lease_state(p_job_id, p_lease_no) <> 'running' then
@@ -64,10 +68,10 @@ $$;
 comment on function mdm._require_lease(bigint, bigint) is
   'Raises MJ001 unless the job is running under this lease. Unlike check_lease it takes no lock. Private.';
 
--- Locks a job in order to end its run. The status is checked afterwards, because as a condition it would let the
--- planner scan the index of running jobs and its dead entries. The lease is in no index, so it can be a condition. A
--- lost lease never comes back, so a late worker takes no lock, and cannot wait for or deadlock with a producer that is
--- updating the job.
+-- Locks a job in order to end its run. The status is checked after the query. As a condition, it would let the planner
+-- scan the index of running jobs, which is full of entries for outdated row versions. lease_no is in no index, so it
+-- can be a condition. A lost lease never becomes valid again, so a worker that has lost the job matches no row and
+-- takes no lock. It therefore cannot wait for, or deadlock with, a producer that is updating the job.
 create or replace function mdm._lock_leased(p_job_id bigint, p_lease_no bigint)
 returns mdm.aa_job
 language plpgsql
@@ -91,9 +95,10 @@ $$;
 comment on function mdm._lock_leased(bigint, bigint) is
   'Locks and returns a job. Raises MJ001 unless it is running under this lease. Private.';
 
--- Locks, in id order, the jobs that are running under the given leases, and skips the others. It reads before it locks,
--- so a late worker takes no lock, and cannot wait for or deadlock with enqueue_jobs, which locks in key order. Nested
--- loops are off because they take quadratic time on the arrays.
+-- Locks, in id order, the jobs that are running under the given leases, and skips the others. It checks the leases
+-- before it locks, so a worker that has lost a job takes no lock on it. That worker therefore cannot wait for, or
+-- deadlock with, enqueue_jobs, which locks in the order of idempotency keys. Nested loops are off because they take
+-- quadratic time on the arrays.
 create or replace function mdm._lock_leased_many(
   p_job_ids bigint[],
   p_lease_nos bigint[],

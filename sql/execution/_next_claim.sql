@@ -1,7 +1,13 @@
--- Predicts, for find_jobs_to_yield, whether a busy worker's next claim would start another job in place of a long one.
--- These functions only read and take no locks, so another worker's claim can still be faster.
+-- Predicts for find_jobs_to_yield what a busy worker's next claim would do if one of its long jobs returned to the
+-- queue: start another job, or only take the long job again. These functions only read and take no locks, so another
+-- worker's claim can still get the other job first.
+--
+-- A "lane" holds the due jobs of one kind and priority, and of one tenant if the worker names tenants. A due job is
+-- "blocked" if its lock key or its tenant's limit does not let it start. A claim "parks" such a job: it takes the job
+-- out of its lane until the key or limit is free.
 
--- A job that has to wait for its lock key or tenant stays due until a claim parks it, and a busy worker makes no claim.
+-- A blocked job stays in its lane until a claim parks it, and a busy worker makes no claim. So the prediction has to
+-- find out for itself which due jobs are blocked.
 create or replace function mdm._jobs_to_be_parked(p_ids bigint[], p_kinds text[])
 returns bigint[]
 language plpgsql
@@ -19,13 +25,18 @@ end
 $$;
 
 comment on function mdm._jobs_to_be_parked(bigint[], text[]) is
-  'Those of the due jobs that a claim for these kinds would park for their lock key or tenant. Private.';
+  'Those of the due jobs p_ids that a claim for these kinds would park, because their lock key or their tenant''s '
+  'limit does not let them start. Private.';
 
--- Reads the first due jobs of each lane, and moves on to a kind's next priority while all those jobs are blocked.
+-- Reads a sample of the first due jobs of each lane. If all of them are blocked, it goes on to the kind's next
+-- priority.
 --
--- If the sample is full, a job behind it may be able to start. So its last job, the "stand-in", counts as not blocked.
--- The worker then makes a claim, which parks the blocked jobs. In a fair lane, the sample also gets the first job of
--- each tenant, so that one tenant's backlog cannot hide the others. If that covers every tenant, there is no stand-in.
+-- If the sample is full, a job behind it may be able to start. So the last job of the sample, the "stand-in",
+-- represents the unread jobs and counts as not blocked. The worker then gives way and makes a claim, which parks the
+-- blocked jobs.
+--
+-- In a fair kind, whose tenants take turns, the sample also gets the first job of each tenant, so that one tenant's
+-- backlog cannot hide the others. If that covers every tenant, there is no stand-in.
 create or replace function mdm._sample_due_jobs(
   p_kinds text[],
   p_tenant_ids uuid[],
@@ -108,10 +119,14 @@ end
 $$;
 
 comment on function mdm._kinds_without_room(text[], text) is
-  'The kinds that have no token, or no slot even after a job of p_leaving_kind has left its own. Private.';
+  'The kinds that cannot start a job because of a limit for all tenants together: its rate has no token, or it has no '
+  'free slot even after a running job of p_leaving_kind has given up its slot. Private.';
 
--- A blocked job counts only if it is more urgent, and may be waiting for this very job's lock key or slot. At the same
--- priority, a job goes first if it is due earlier, or if it is in another fair kind or tenant, whose turn will come.
+-- Looks for a due job that would be claimed before p_job, and whose kind has a free slot and a token:
+--   - A blocked job counts only if it is more urgent, and may be waiting for the lock key or slot that p_job itself
+--     holds.
+--   - Any other job counts if it is more urgent. At the same priority, it counts if it is due earlier than p_job would
+--     be. If both kinds are fair, it also counts if it has another kind or tenant, because their turn will come.
 create or replace function mdm._would_lose_worker(p_job mdm.aa_job, p_due_ids bigint[], p_blocked_ids bigint[])
 returns boolean
 language plpgsql
@@ -146,4 +161,4 @@ end
 $$;
 
 comment on function mdm._would_lose_worker(mdm.aa_job, bigint[], bigint[]) is
-  'Whether one of the due jobs could start ahead of this running job, if that gave way. Private.';
+  'Whether one of the due jobs could start ahead of the running job p_job, if p_job gave way. Private.';

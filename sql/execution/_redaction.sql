@@ -1,6 +1,8 @@
--- Keeps the values of redacted keys out of the errors that are stored with a job.
+-- Keeps secrets out of the errors that are stored with a job. The secrets are the values under the JSON keys that the
+-- job's kind lists in its setting redact.
 
--- Finds the values that _redact hides. The longest come first, because a shorter one may be part of a longer one.
+-- Finds the values that _redact hides in a JSON document. The longest come first, because a shorter value may be part
+-- of a longer one, and replacing it first would leave the rest of the longer one readable.
 create or replace function mdm._redacted_values(p_value jsonb, p_keys text[])
 returns text[]
 language sql
@@ -13,7 +15,7 @@ as $$
     cross join lateral jsonb_object_keys(o.value) k (key)
     cross join lateral jsonb_path_query(o.value -> k.key,
       'strict $.** ? (@.type() == "string" || @.type() == "number" && @.abs() < 1e100)') v (value)
-    -- An error may quote a text with its escapes, as JSON and Python do.
+    -- An error may quote a string with its escape sequences, as JSON and Python do, so return that form too.
     cross join lateral (values (v.value #>> '{}'), (btrim(v.value::text, '"'))) s (text)
     where lower(k.key) in (select lower(r.key) from unnest(p_keys) r (key))
       and s.text <> ''
@@ -24,9 +26,10 @@ $$;
 comment on function mdm._redacted_values(jsonb, text[]) is
   'Returns the strings and numbers under p_keys, at any depth, longest first. Private.';
 
--- An error may quote a value in any form, so two rules apply. The lines in which PostgreSQL and SQLAlchemy list rows
--- and parameters are dropped, up to the next exception of a traceback. In the rest, each redacted value is replaced.
--- Those are in all that a run receives: the payload, the context, its steps and the outcomes of its waits.
+-- An error may quote a value in any form, so two rules apply. First, the lines in which PostgreSQL and SQLAlchemy list
+-- rows and parameters are dropped, with all that follows them up to the next exception of a traceback. Second, each
+-- secret value is replaced in the remaining text. The secrets are collected from everything that a run receives: the
+-- payload, the context, the job's steps and the outcomes of its waits.
 create or replace function mdm._redact_error(p_job_id bigint, p_text text)
 returns text
 language plpgsql
@@ -36,13 +39,14 @@ parallel safe
 set jit = off
 as $$
 declare
-  -- A shorter value is replaced only as a whole word.
+  -- A value that is shorter than this is replaced only where it is a whole word.
   c_distinct_length constant int := 4;
-  -- The error may have been truncated within a value. Such a value is recognized by its start.
+  -- The error may have been truncated in the middle of a long value. Such a value is recognized by this many of its
+  -- first characters.
   c_start_length constant int := 32;
   v_values text[];
   v_value text;
-  -- The name of the error stays, because runners read it.
+  -- A prefix such as "HandlerTimeout: " names the error. It is never redacted, because runners read it.
   v_name text := coalesce(substring(p_text from '^\w+: '), '');
   v_text text := substr(p_text, length(v_name) + 1);
 begin
@@ -79,7 +83,7 @@ begin
         chr(1), 'g');
     end if;
   end loop;
-  -- The mark comes last, or a later value could match a part of it.
+  -- chr(1) has stood for "[redacted]" so far, because a later value could have matched a part of that word.
   return v_name || replace(v_text, chr(1), '[redacted]');
 end
 $$;

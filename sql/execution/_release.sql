@@ -1,4 +1,4 @@
--- Returning running jobs to the queue without using an attempt.
+-- Releasing running jobs: returning them to the queue without using an attempt.
 
 -- Limits a requested delay to the range from 0 to the kind's maximum. The CASE keeps NULL, which GREATEST would turn
 -- into 0.
@@ -18,9 +18,11 @@ $$;
 comment on function mdm._clamp_delay(interval, interval) is
   'Returns p_delay limited to between 0 and p_max_delay, or NULL for NULL. Private.';
 
--- Makes locked running jobs pending and refunds their attempt, unless a newer job with the same key supersedes them.
--- The ids must be sorted: width_bucket finds each job's delay by binary search. A join could reuse a plan cached for a
--- much smaller table.
+-- Makes locked running jobs pending and refunds their attempt. A job that a newer job with the same idempotency key
+-- supersedes is marked done instead.
+--
+-- The ids must be sorted, because width_bucket finds each job's position in p_retry_afters by binary search. A join
+-- with the arrays could instead reuse a plan that was cached for a much smaller table.
 create or replace function mdm._release_locked(
   p_job_ids bigint[],
   p_retry_afters interval[],
@@ -37,7 +39,7 @@ begin
   if p_is_unstarted then
     perform mdm._refund_tokens(p_job_ids);
   end if;
-  if p_reason is distinct from mdm._yield_reason() then  -- a job that gives way counts as running
+  if p_reason is distinct from mdm._yield_reason() then  -- a job that only gives way is not superseded
     v_retired := array(select r.id from mdm._retire_superseded(p_job_ids, null) r (id));
   end if;
   with released as (
@@ -45,7 +47,8 @@ begin
     set status = 'pending',
       attempts = greatest(j.attempts - 1, 0),
       releases = mdm._increment(j.releases),
-      -- A handler that asks for a delay has survived its isolation. Otherwise each of its polls would idle a process.
+      -- A job that is isolated after crashes (run_alone), and whose handler asks for a delay, has run without crashing.
+      -- Its isolation ends, or a job that polls in this way would keep a whole process idle for each poll.
       run_alone = j.run_alone and (p_is_unstarted or p_retry_afters[width_bucket(j.id, p_job_ids)] is null),
       available_at = coalesce(
         v_now + mdm._clamp_delay(p_retry_afters[width_bucket(j.id, p_job_ids)], (
@@ -77,7 +80,8 @@ $$;
 
 comment on function mdm._release_locked(bigint[], interval[], text, boolean) is
   'Releases locked running jobs. The ids are ascending, with one delay each; with a NULL delay the job keeps its '
-  'place. With p_is_unstarted, no handler ran under these leases, and their tokens are refunded. Private.';
+  'position in the queue. With p_is_unstarted, no handler ran under these leases, so the tokens that the jobs took '
+  'from rate limits are refunded. Private.';
 
 create or replace function mdm._isolated_beside_another(p_job_ids bigint[])
 returns bigint[]
@@ -98,10 +102,12 @@ end
 $$;
 
 comment on function mdm._isolated_beside_another(bigint[]) is
-  'Returns the isolated ones of these running jobs whose worker has another isolated job; NULL = none. Private.';
+  'Returns those of these running jobs that are isolated (run_alone) while their worker also has another isolated job; '
+  'NULL = none. Private.';
 
--- A worker that is running one isolated job may return a second unstarted. That one is postponed until some worker has
--- no suspect, or the same worker would claim it again at once.
+-- A worker that is already running an isolated job (run_alone) may release a second one unstarted. That job is
+-- postponed, or the same worker would claim it again at once. It is woken after two minutes, or sooner for a worker
+-- that is running no job suspected of causing crashes: see limits/_suspects.sql.
 create or replace function mdm._release_leased_many(
   p_job_ids bigint[],
   p_lease_nos bigint[],
@@ -128,7 +134,8 @@ begin
     v_isolated_ids := mdm._isolated_beside_another(v_locked.o_ids);
   end if;
   if v_isolated_ids is not null then
-    -- A delay would cost them their position.
+    -- Ignore the delays that were requested for these jobs. A delay would cost them their position in the queue, which
+    -- _postpone_suspects preserves.
     v_locked.o_retry_afters := array(
       select case when r.id <> all (v_isolated_ids) then r.delay end
       from unnest(v_locked.o_ids, v_locked.o_retry_afters) r (id, delay));
@@ -173,5 +180,5 @@ end
 $$;
 
 comment on function mdm._release_unknown(text, bigint[], timestamptz) is
-  'Releases the running jobs of a worker, except p_known_ids and locked ones, and returns their ids. Those that were '
-  'claimed after p_unstarted_after have not started. Private.';
+  'Releases the running jobs of a worker, except p_known_ids and locked ones, and returns their ids. Jobs that were '
+  'claimed after p_unstarted_after are released as not having started. Private.';

@@ -1,16 +1,24 @@
--- Keeps a job that a provider always refuses from taking the first token after each cool-down, and starting the next.
--- Writes aa_job_refusal, aa_job_step, and the job's time in aa_job.
+-- Handles a job that a provider has throttled, as with HTTP 429. Start reading at _throttle_job. Writes aa_job_refusal,
+-- which has each job's latest throttling, and aa_job_step and the job's available_at in aa_job.
 --
--- One refusal means nothing. From the second in a row, the other jobs in the cool-down's scope show who is to blame:
+-- A throttled job starts a cool-down, in which no job of its "scope" is claimed (see _cool_downs.sql). If the provider
+-- throttles one job every time, that job could be the first to run after each cool-down and start the next, so that no
+-- other job would ever run. Such a job therefore gets a delay of its own, which begins when the cool-down ends.
 --
---   Others have got through         The job is. It gets a "strike", and each strike doubles its delay.
---   None has, and it overtook some  Nobody knows. It "stands aside", and its delay ends if another job gets through.
---   None has, and it overtook none  The provider is. The delay does not grow, so a backlog resumes with the provider.
+-- Being throttled once means nothing. From the second time in a row, the other jobs in the scope show who is to blame:
 --
--- Rejected: a delay that grows with every refusal. After an outage, jobs would wait as long again. And during it, the
--- gaps between cool-downs would silence the warning that no job gets through.
+--   - Another job has succeeded since the previous time. Then this job is to blame. It gets a "strike", and each strike
+--     doubles its delay.
+--   - No job has succeeded, but this job has overtaken others, which have not been tried. Then the cause is unknown.
+--     The job "stands aside": it gets a delay that ends as soon as another job succeeds.
+--   - No job has succeeded, and this job has overtaken none. Then the provider is to blame. The job's delay does not
+--     grow, so that a backlog resumes as soon as the provider recovers.
+--
+-- Rejected: a delay that grows whenever a job is throttled. After a provider's outage, jobs would wait as long again as
+-- the outage had lasted. And during the outage, the delays would leave gaps between the cool-downs, which would silence
+-- the warning that no job gets through.
 
--- Inlined.
+-- The planner inlines this function.
 create or replace function mdm._is_in_scope(p_scope mdm.aa_job_cool_down, p_tenant_id uuid, p_lock_key text)
 returns boolean
 language sql
@@ -24,7 +32,8 @@ $$;
 comment on function mdm._is_in_scope(mdm.aa_job_cool_down, uuid, text) is
   'Whether a cool-down covers those jobs of its kinds that have this tenant and lock key. Private.';
 
--- Runners save the progress again with every outcome, so only its value counts.
+-- Runners save the step "progress" again with every outcome, even if it has not changed. So this uses the value of that
+-- step, and not the time at which it was saved.
 create or replace function mdm._progress_of(p_job mdm.aa_job)
 returns text
 language plpgsql
@@ -45,8 +54,9 @@ $$;
 comment on function mdm._progress_of(mdm.aa_job) is
   'A text that changes when a job uses an attempt, waits, saves a step or reports more progress. Private.';
 
--- A refusal makes a job due anew, so a job that has been due since before p_since has not been tried since then. Jobs
--- that strict_order holds back do not count, because they would gain nothing from a delay.
+-- p_since is when p_job was last throttled. A job that is throttled gets a new due time. So if another job has been due
+-- since before p_since, it has not been tried since then, and p_job, which has run again, has overtaken it. Jobs that
+-- strict_order holds back do not count, because they could not start even if p_job were delayed.
 create or replace function mdm._has_overtaken(p_job mdm.aa_job, p_scope mdm.aa_job_cool_down, p_since timestamptz)
 returns boolean
 language plpgsql
@@ -67,7 +77,8 @@ begin
       union all
       (select j.id, j.due_at from mdm._parked_jobs(k.job_kind) j limit c_sampled)
       union all
-      -- Other tenants' jobs may fill those samples.
+      -- Other tenants' jobs may fill the two samples above, so also read the jobs that wait for this job's tenant limit
+      -- or lock key.
       select j.id, j.due_at
       from unnest(array[
         mdm._tenant_limit(p_job.tenant_id, k.job_kind), mdm._key_limit(p_job.tenant_id, p_job.lock_key)]) q (name)
@@ -83,7 +94,7 @@ end
 $$;
 
 comment on function mdm._has_overtaken(mdm.aa_job, mdm.aa_job_cool_down, timestamptz) is
-  'Whether another job in the scope of a cool-down has been waiting for a try since before p_since. Private.';
+  'Whether another job in the scope of a cool-down has been due since before p_since, and has not been tried. Private.';
 
 create or replace function mdm._count_blamed_jobs(p_scope mdm.aa_job_cool_down)
 returns int
@@ -109,7 +120,8 @@ end
 $$;
 
 comment on function mdm._count_blamed_jobs(mdm.aa_job_cool_down) is
-  'How many delayed jobs in the scope of a cool-down will probably each begin another; at most 20. Private.';
+  'Counts, up to 20, the jobs in the scope of a cool-down that have a delay of their own, and will probably each start '
+  'another cool-down when they next run. Private.';
 
 create or replace function mdm._token_interval(p_job_id bigint)
 returns interval
@@ -154,26 +166,31 @@ declare
   v_delay interval;
 begin
   io_throttling.refusals := mdm._increment(p_previous.refusals);
-  -- A provider that is merely busy refuses many running jobs together. Only the first of them has held anybody up.
+  -- A provider that is merely busy throttles many running jobs together. Only the first of them, which began the
+  -- cool-down, has held anybody up. So the others get no strike, unless they have overtaken a job.
   io_throttling.strikes := p_previous.strikes
     + (c_others_got_through and (c_has_overtaken or io_throttling.began_cool_down))::int;
 
   if c_has_overtaken and not c_others_got_through then
-    -- The time that it has queued shows how long the others need to get a try: they may wait for a slow rate, for busy
-    -- workers, or behind more jobs like this one. But that time may have been a pause or downtime, and the others may
-    -- be unable to run. So the cap starts low, and grows only if the delay proves too short.
+    -- The job stands aside for long enough that the other jobs get a try. They may wait for a slow rate, for busy
+    -- workers, or behind more jobs like this one. The best estimate is c_queued: how long this job took to run again
+    -- after its previous cool-down or delay. But that time may include a pause or downtime, and the other jobs may be
+    -- unable to run at all. So the delay has a cap, which starts low and grows only if the job has to stand aside
+    -- again.
     v_cap := least(p_length * 4 ^ least(io_throttling.refusals, 10), c_doubles_up_to);
     v_cap := greatest(v_cap, 3 * mdm._token_interval(p_job.id)) * (1 + mdm._count_blamed_jobs(p_cool_down));
     v_delay := greatest(least(3 * c_queued, v_cap), p_length * least(io_throttling.refusals, 10));
     io_throttling.stands_aside := true;
   elsif io_throttling.strikes > 0 then
-    -- The jitter separates the jobs of a bulk call.
+    -- The jitter gives different delays to jobs that were throttled together in one call of a bulk handler.
     v_delay := least(p_length * 2 ^ least(io_throttling.strikes, 20) * (1 + random() / 4), c_doubles_up_to);
-    if c_has_overtaken and io_throttling.began_cool_down then  -- ten such jobs may cost no more time than one
+    if c_has_overtaken and io_throttling.began_cool_down then
+      -- Multiply the delay by the number of such jobs, so that ten of them hold up the others no more than one does.
       v_delay := v_delay * (1 + mdm._count_blamed_jobs(p_cool_down));
     end if;
   elsif random() < 0.5 and (select k.bulk_size > 1 from mdm.aa_job_kind k where k.job_kind = p_job.job_kind) then
-    -- A bulk call is refused as a whole. Halve it, or its other jobs would never get a try without the culprit.
+    -- A call of a bulk handler is throttled as a whole, even if only one of its jobs is the cause. Delay a random half
+    -- of the jobs, or the others would never be tried without the culprit.
     v_delay := p_length;
     io_throttling.stands_aside := true;
   end if;
@@ -183,7 +200,8 @@ $$;
 
 comment on function mdm._judge_throttling(
   mdm.aa_job, mdm.aa_job_refusal, mdm.aa_job_cool_down, interval, mdm.aa_job_refusal) is
-  'Fills in the counts and the delay of a refusal that follows another one of the same job. Private.';
+  'Fills in the counts and the delay in io_throttling, for a job that has been throttled again after p_previous. '
+  'Private.';
 
 create or replace function mdm._record_throttling(p_job mdm.aa_job, p_cool_down mdm.aa_job_cool_down, p_length interval)
 returns timestamptz
@@ -203,8 +221,9 @@ begin
     p_cool_down.ends_at - clock_timestamp() as cool_down_left, null::timestamptz as delayed_until,
     false as stands_aside, mdm._key_in_name(p_cool_down.limit_name) as lock_key
   into v_throttling;
-  -- A runner saves this step with the refusal if the run has committed a chunk. That restarts the counts. But every run
-  -- may repeat the same chunk, so a job that overtakes others still gets the shortest delay.
+  -- A runner saves the step jobrunner.chunk for a throttled run that has committed a chunk of its work. That is
+  -- progress, so the counts start again. But every run may be repeating the same chunk, so a job that overtakes others
+  -- still gets the shortest delay.
   delete from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.chunk';
   if found then
     v_previous.refusals := 0;
@@ -221,9 +240,10 @@ end
 $$;
 
 comment on function mdm._record_throttling(mdm.aa_job, mdm.aa_job_cool_down, interval) is
-  'Counts a refusal of a locked job. Returns when its own delay ends, or NULL if it gets none. Private.';
+  'Records that a locked job was throttled. Returns when the job''s own delay ends, or NULL if it gets none. Private.';
 
--- A release would cap the delay at max_delay, which may be shorter than the cool-down itself.
+-- The delay is set by a separate update, because _release_locked would cap it at the kind's max_delay, which may be
+-- shorter than the cool-down itself.
 create or replace function mdm._release_throttled(p_job mdm.aa_job, p_reason text, p_delayed_until timestamptz)
 returns void
 language plpgsql
@@ -234,16 +254,17 @@ begin
     return;
   end if;
   update mdm.aa_job j set available_at = p_delayed_until where j.id = p_job.id and (j.status = 'pending') is true;
-  if p_job.limited_by is not null then  -- it is no longer next for its lock key or limit
+  if p_job.limited_by is not null then  -- the delayed job is not next for its lock key or limit, so wake the next
     perform mdm._wake_next(array[p_job.id]);
   end if;
 end
 $$;
 
 comment on function mdm._release_throttled(mdm.aa_job, text, timestamptz) is
-  'Releases a locked job until p_delayed_until. With NULL, it goes behind the jobs that are due. Private.';
+  'Releases a locked job, and delays it until p_delayed_until. If that is NULL, the job goes behind the jobs that are '
+  'already due. Private.';
 
--- The job goes behind the jobs that are due, unless it gets a delay of its own.
+-- The throttled job goes behind the jobs that are already due, unless it gets a delay of its own.
 create or replace function mdm._throttle_job(
   p_job_id bigint,
   p_lease_no bigint,
@@ -263,7 +284,8 @@ declare
   v_delayed_until timestamptz;
 begin
   perform mdm._require_lease(p_job_id, p_lease_no);
-  -- The kind is locked before the job, as by an operator who pauses a kind and then cancels its jobs.
+  -- Lock the kind before the job. An operator who pauses a kind and then cancels its jobs locks in that order too, so
+  -- the two cannot deadlock.
   v_name := mdm._lock_kind_for_cool_down((select j.job_kind from mdm.aa_job j where j.id = p_job_id));
   v_job := mdm._lock_leased(p_job_id, p_lease_no);
   v_lock_key := case p_scope when 'key' then v_job.lock_key end;
@@ -272,7 +294,9 @@ begin
     p_scope <> 'kind' or mdm.bound_tenants() is not null, v_job, c_length, v_reason);
   v_delayed_until := mdm._record_throttling(v_job, v_cool_down, c_length);
   perform mdm._release_throttled(v_job, coalesce(v_reason, 'rate limited'), v_delayed_until);
-  -- A claim sets the key's timer when it parks this job, but it does not meet a delayed one. So wake another instead.
+  -- A lock key that cools down needs a timer, which wakes its jobs afterwards. A claim sets that timer when it finds a
+  -- due job of the key and parks it (takes it out of the queue). Normally that is the throttled job, but claims do not
+  -- see a job that is delayed. So wake another job that waits for the key, for a claim to find instead.
   if v_lock_key is not null and v_delayed_until is not null then
     perform mdm._unpark_jobs(
       array(select w.id from mdm._waiting_jobs(mdm._key_limit(v_job.tenant_id, v_lock_key), 1) w), 'key');
@@ -284,5 +308,5 @@ end
 $$;
 
 comment on function mdm._throttle_job(bigint, bigint, interval, text, text) is
-  'Releases a job that a provider has refused, and starts a cool-down of its kind, tenant or key (p_scope). See '
+  'Releases a job that a provider has throttled, and starts a cool-down of its kind, tenant or key (p_scope). See '
   'start_cool_down. Private.';

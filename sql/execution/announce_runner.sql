@@ -1,5 +1,7 @@
--- Registers a runner, with what it serves and whether it is waiting for work: enqueue notifies only if some runner is.
--- Also deletes expired registrations. A login that is bound to tenants cannot change the registration of a runner that
+-- Registers a runner, with the kinds and tenants that it serves, and whether it is waiting for work (p_hungry). An
+-- enqueue sends a notification only if some runner is waiting. This function also deletes expired registrations.
+--
+-- A "bound" login, which row-level security restricts to some tenants, cannot change the registration of a runner that
 -- serves other tenants too.
 create or replace function mdm.announce_runner(
   p_runner_id text,
@@ -36,7 +38,9 @@ begin
   end if;
 
   if cardinality(p_kinds) = 0 then
-    -- A runner with holds has stuck handlers, which stop only with its process. Until then the holds must stay.
+    -- Unregister the runner. A "hold" keeps a job's lock key and slots occupied while its handler runs on after the
+    -- lease has ended. If the runner still has holds, those handlers are stuck, and stop only when its process exits.
+    -- Holds end when the registration expires, so in that case it expires a second later.
     update mdm.aa_job_runner r
     set kinds = '{}',
       expires_at = case
@@ -75,8 +79,9 @@ begin
     return;
   end if;
 
-  -- Lock the row, or create it. The primary key leads past all its old versions, so IS TRUE keeps the planner off it.
-  -- v_row stays NULL if a bound login names the expired registration of others.
+  -- Lock the runner's row, or create it. A lookup by the primary key would have to read past all old versions of the
+  -- row, so IS TRUE keeps the planner off that index. v_row stays NULL if a bound login names an expired registration
+  -- that covers other tenants.
   select r.ctid
   into v_row
   from mdm.aa_job_runner r

@@ -1,4 +1,9 @@
--- Computes the delay before the next attempt. The exponent is capped, so that no number of attempts overflows.
+-- Computes how long a failed job waits before its next attempt. The delay is p_base_delay after the first attempt, and
+-- doubles with each further one, up to p_max_delay. Random jitter is added on top of that, so that jobs that failed
+-- together do not all retry together.
+--
+-- The caller passes the random number, which keeps this function immutable. The exponent is capped, so that no number
+-- of attempts causes an overflow.
 create or replace function mdm.backoff(
   p_attempts int,
   p_base_delay interval,

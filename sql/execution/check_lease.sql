@@ -1,5 +1,6 @@
--- Fences each transaction of a handler that commits more than once. The key-share lock makes recovery skip the job
--- until this transaction ends, but does not block heartbeats or the job's own completion.
+-- Stops a worker that has lost its job from committing. A handler that commits more than once calls this in each of its
+-- transactions. The key-share lock makes recovery skip the job until this transaction ends, but does not block
+-- heartbeats or the job's own completion.
 create or replace function mdm.check_lease(p_job_id bigint, p_lease_no bigint)
 returns void
 language plpgsql

@@ -14,7 +14,7 @@ begin
   end if;
   return query
     select distinct u.tenant_id,
-      -- A bound login must not find out which other tenants exist.
+      -- A login that is bound to some tenants must not find out which other tenants exist.
       case when b.tenant_ids is null then 'there is no such tenant' else 'the login is not bound to it' end
     from unnest(p_tenant_ids) u (tenant_id)
     cross join (select mdm.bound_tenants() as tenant_ids) b

@@ -1,10 +1,12 @@
--- Between two jobs that share a transaction, does what a commit would do for the first. It runs with its caller's
--- privileges, and has no SET clause, which would hide the job's settings from its deferred triggers.
+-- A worker calls this between two jobs that share a transaction. It does for the first job what a commit would do: it
+-- runs the deferred checks, and it also resets the job's role and settings. The procedure runs with its caller's
+-- privileges. It has no SET clause, because that would hide the job's settings from the job's deferred triggers.
 create or replace procedure mdm.end_job_writes()
 language plpgsql
 as $$
 declare
-  -- The worker sets this for the whole transaction, so that a statement stops when the worker dies.
+  -- The worker sets this for the whole transaction, so that a statement stops when the worker dies. It must therefore
+  -- survive RESET ALL.
   v_client_check text := pg_catalog.current_setting('client_connection_check_interval');
 begin
   set constraints all immediate;

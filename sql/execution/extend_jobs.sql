@@ -1,9 +1,10 @@
--- The heartbeat. It skips rows that another session has locked, for example to finish or release the job. Such a job
--- counts as alive if its visible version still has the lease. Rows are locked in id order, as in finish_jobs, so that
--- the two cannot deadlock.
+-- Records a heartbeat for running jobs, so that recovery does not take them from their worker. It skips rows that
+-- another session has locked, for example to finish or release the job. Such a job counts as alive if the row version
+-- that this call sees still has the lease. Rows are locked in id order, as in finish_jobs, so that the two functions
+-- cannot deadlock.
 --
--- It sets its own lock timeout, so that a heartbeat is one round trip even when handlers saturate the CPU. Nested loops
--- are off because they take quadratic time on the arrays.
+-- The function sets its own lock timeout. That saves the worker a separate SET, so a heartbeat is one round trip even
+-- when handlers saturate the CPU. Nested loops are off because they take quadratic time on the arrays.
 create or replace function mdm.extend_jobs(p_job_ids bigint[], p_lease_nos bigint[])
 returns table (job_id bigint, alive boolean)
 language plpgsql
@@ -42,7 +43,8 @@ begin
     when lock_not_available or transaction_rollback or insufficient_resources or operator_intervention then
       raise;
     when others then
-      -- A trigger or constraint rejected a row. Extend the jobs one by one, and leave that one to recovery.
+      -- A trigger or constraint has rejected the update of a row. Extend the jobs one by one, so that only the rejected
+      -- job misses its heartbeat and is left to recovery.
       if cardinality(p_job_ids) = 1 then
         raise warning 'job % gets no heartbeat: %', p_job_ids[1], sqlerrm using errcode = sqlstate;
       else

@@ -1,5 +1,8 @@
--- Records a failed run. The job is retried later, moves to the dead letter queue, or is superseded by a newer job with
--- its key.
+-- Ends an attempt whose handler has failed. The job is retried after a delay (see backoff.sql), or moves to the dead
+-- letter queue if it has no attempts left or the error is not retryable. If a newer job has the same idempotency key,
+-- this job is superseded instead: it is marked done, and the newer job does the work.
+--
+-- This function only locks the job and checks the worker's lease. The rules are in _fail_locked, in _failures.sql.
 create or replace function mdm.fail_job(
   p_job_id bigint,
   p_lease_no bigint,
@@ -29,9 +32,9 @@ end
 $$;
 
 comment on function mdm.fail_job(bigint, bigint, text, boolean, interval, uuid) is
-  'Records a failed run and returns the job''s new status. It is pending again after the kind''s backoff, or after '
-  'p_retry_after (at most max_delay). It is dlq if p_retryable is false or its attempts are used up, and done if a '
-  'newer job has the same key. A retryable run that began before a failover costs no attempt, up to five times. '
-  'p_error is truncated to 8,192 bytes, and loses the values that the kind redacts. To stop a job for a repair, so '
-  'that its parents go on waiting, save the step jobrunner.needs_repair in the same transaction, and pass p_retryable '
-  'false. Raises MJ001 if the lease is lost.';
+  'Records a failed run and returns the job''s new status. The job is pending again after the kind''s backoff, or '
+  'after p_retry_after (at most max_delay). It is dlq if p_retryable is false or its attempts are used up, and done if '
+  'a newer job has the same idempotency key. A retryable run that began before a failover costs no attempt, up to five '
+  'times. p_error is stored without the values that the kind redacts, and truncated to 8,192 bytes. To stop a job for '
+  'a repair, so that its parents (the jobs that wait for it) go on waiting, save the step jobrunner.needs_repair in '
+  'the same transaction, and pass p_retryable false. Raises MJ001 if the lease is lost.';

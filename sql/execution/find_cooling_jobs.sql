@@ -1,4 +1,6 @@
--- For a worker that holds claimed jobs for a while before it starts them, such as to fill a bulk call.
+-- Tells a worker which of its claimed jobs must not start, because a provider has throttled some job since the claim
+-- and a cool-down is in force. It is for a worker that keeps claimed jobs for a while before it starts them, for
+-- example to collect enough of them for one call of a bulk handler.
 create or replace function mdm.find_cooling_jobs(p_job_ids bigint[])
 returns setof bigint
 language plpgsql

@@ -1,6 +1,13 @@
--- Marks a job done. It is the last statement of the handler's transaction, so that the handler's writes and the status
--- commit together. The row is locked only if it is running under this lease, so a late worker never waits. The status
--- is compared as text to keep the planner on the primary key, as in finish_jobs.
+-- Ends a successful attempt: marks the job done, and audits that if its kind's audit_level is full. The worker proves
+-- that it still owns the job with the lease number from its claim. The call is the last statement of the handler's
+-- transaction, so that the handler's writes and the new status commit together, or not at all.
+--
+-- If the job ran under a lock key or limit (limited_by), the next job that waits for it is woken. If a workflow or
+-- batch waits for the job, an event is left for resolve_waits.
+--
+-- The row is locked only if it is running under this lease, so a worker that has lost the job never waits. The status
+-- is compared as text to keep the planner on the primary key, as in finish_jobs. The view _all_jobs bypasses the tenant
+-- policy, which would double the cost, so the statement checks the login's tenants itself.
 create or replace function mdm.finish_job(p_job_id bigint, p_lease_no bigint, p_actor_principal_id uuid default null)
 returns void
 language plpgsql

@@ -19,7 +19,8 @@ begin
     return;
   end if;
 
-  -- A job that is listed twice was finished once, and its older lease is the lost one.
+  -- Choose the job for the error: one that was not finished, or else one that is listed twice. A job that is listed
+  -- twice was finished only once, so its other lease counts as lost.
   select g.id, g.lease_no
   into v_lost
   from unnest(p_job_ids, p_lease_nos) g (id, lease_no)

@@ -1,4 +1,5 @@
--- For a worker that knows that the work of a step has been rolled back.
+-- Deletes saved steps of a running job. A worker calls this when it knows that the work of those steps has been rolled
+-- back, so that the next run does not skip that work.
 create or replace function mdm.forget_steps(p_job_id bigint, p_lease_no bigint, p_names text[])
 returns void
 language plpgsql

@@ -1,4 +1,5 @@
--- The settings of a runner's token buckets, one per tenant and kind that has a rate limit.
+-- Returns the tenants' own rates that a runner has to enforce itself, because claims do not. The runner keeps a token
+-- bucket in memory for each tenant and kind that has such a rate.
 create or replace function mdm.rate_limits(p_kinds text[])
 returns table (tenant_id uuid, job_kind text, rps double precision, burst int, problem text)
 language sql
@@ -9,7 +10,7 @@ set search_path = pg_catalog, pg_temp
 as $$
   select mdm.require_isolation();
   select t.id, l.job_kind,
-    -- Rounded, because a number too small for a double would raise an error and stop all tenants.
+    -- Rounded, because a number too small for a double would raise an error, and no tenant's rate would be returned.
     case when c.problem is null then round((l.setting ->> 'rps')::numeric, 9)::double precision end,
     case when c.problem is null then (l.setting ->> 'burst')::numeric::int end,
     c.problem

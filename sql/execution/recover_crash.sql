@@ -1,5 +1,5 @@
--- What a supervisor calls when its child has crashed. Unlike a lost machine, a crash is likely to repeat, so the job
--- that is to blame backs off as after any other failure.
+-- A supervisor calls this when one of its worker processes has crashed. Unlike the loss of a machine, a crash is likely
+-- to repeat when the job runs again. So the job that is to blame waits for its backoff, as after any other failure.
 create or replace function mdm.recover_crash(p_worker_id text)
 returns table (job_id bigint, job_kind text, outcome text, is_blamed boolean)
 language plpgsql
@@ -18,6 +18,6 @@ end
 $$;
 
 comment on function mdm.recover_crash(text) is
-  'Like recover_runner, for a process that has just crashed. A job that was alone in it is blamed: it waits for its '
-  'backoff, and runs in isolation from then on. A Celery task waits one second, or a base_delay that an operator has '
-  'set. Raises MJ005 if p_worker_id is NULL.';
+  'Like recover_runner, for a process that has just crashed. A job that was alone in that process is blamed: it waits '
+  'for its backoff, and runs in isolation from then on. A Celery task waits one second instead, or a base_delay that '
+  'an operator has set. Raises MJ005 if p_worker_id is NULL.';

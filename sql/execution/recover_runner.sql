@@ -19,11 +19,13 @@ begin
       'Pass the claimed_by of the dead process.');
   end if;
 
-  -- The server may still be executing the process's last claim. Those jobs never started, so they are released.
+  -- The server may still be executing the process's last claim. release_claims waits for that claim, and releases its
+  -- jobs, which are not in v_held. Those have never started, so they had no part in the crash.
   v_held := array(select j.id from mdm.aa_job j where j.status = 'running' and j.claimed_by = p_worker_id);
   perform mdm.release_claims(p_worker_id, v_held);
 
-  -- Its sessions keep their row locks until the server notices that the client is gone.
+  -- The dead process's sessions keep their row locks until the server notices that the client is gone. So try for a
+  -- short while to lock all its jobs.
   loop
     v_held := array(select j.id from mdm.aa_job j where j.status = 'running' and j.claimed_by = p_worker_id);
     v_locked := array(
@@ -39,7 +41,8 @@ begin
   end loop;
 
   if cardinality(v_held) > 1 or not p_crashed then
-    -- Also marks the jobs that are left to recover_stale_jobs, so that it does not blame them.
+    -- No single job is to blame if the process had several, or did not crash. This also marks the jobs that the loop
+    -- above could not lock, so that recover_stale_jobs does not blame them later.
     update mdm.aa_job j
     set claimed_together = mdm._not_to_blame()
     where j.id = any (array(

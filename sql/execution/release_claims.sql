@@ -15,5 +15,6 @@ end
 $$;
 
 comment on function mdm.release_claims(text, bigint[]) is
-  'Releases the running jobs of p_worker_id, except p_known_ids, and returns their ids. They keep their place and use '
-  'no attempt. Call it after the answer to a claim was lost, or for a worker that is known to be dead.';
+  'Releases the running jobs of p_worker_id, except p_known_ids, and returns their ids. They keep their position in '
+  'the queue and use no attempt. Call it after the answer to a claim was lost, or for a worker that is known to be '
+  'dead.';

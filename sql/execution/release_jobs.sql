@@ -1,4 +1,5 @@
--- Releases many jobs at once. For expiry they count as started, as after release_job.
+-- Releases many jobs at once. As after release_job, they count as having started, so they cannot expire afterwards. For
+-- jobs whose handlers were not called, use release_unstarted_jobs.
 create or replace function mdm.release_jobs(
   p_job_ids bigint[],
   p_lease_nos bigint[],

@@ -1,5 +1,6 @@
--- release_claims for a worker that is alive, and so knows which claims it has heard of. p_known_ids alone does not say
--- that: the worker may have run a job and given up on reporting its outcome.
+-- Like release_claims, for a worker that is alive and can say which claim was the last one whose answer it received.
+-- The jobs of later claims cannot have started, so they are released as unstarted. A job's absence from p_known_ids
+-- would not prove that: the worker may have run the job, and given up on reporting its outcome.
 create or replace function mdm.release_lost_claims(
   p_worker_id text,
   p_known_ids bigint[],

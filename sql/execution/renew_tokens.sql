@@ -1,8 +1,10 @@
--- An isolated job waits until its process is clear, and so misses the time in which its tokens allow it to start. If it
--- were released, another process would claim it and clear itself in turn. So it exchanges its tokens instead.
+-- Gives a claimed job fresh tokens of its rate limits. A token allows a job to start only within a short time of its
+-- claim. A job that runs in isolation after crashes (run_alone) first waits for the other jobs of its process, and so
+-- misses that time. If it were released, another process would claim it, wait for its own jobs, and miss the time too.
+-- So the worker keeps the job, and exchanges its old tokens for new ones.
 --
--- Claims compete for the same tokens. To win the next one, this holds the limits' locks for the last moment before it
--- arrives. Writes aa_job and aa_job_bucket.
+-- Claims compete for the same tokens. To win the next token, this function locks the limits up to a quarter of a second
+-- before that token is due, and sleeps until then. Writes aa_job and aa_job_bucket.
 create or replace function mdm.renew_tokens(p_job_id bigint, p_lease_no bigint)
 returns jsonb
 language plpgsql
@@ -31,7 +33,8 @@ begin
     from mdm._buckets_of_jobs(c_ids) b
     cross join lateral mdm._bucket(b.of_limit, b.scope, b.tenant_id) t;
     if v_wait_seconds > c_head_start_seconds then
-      -- Undoes the refund, which the next call or a release would repeat.
+      -- The error is caught below, and rolls back the refund. The next call or a release refunds the tokens, and they
+      -- must not be refunded twice.
       perform mdm._raise('MJ004', 'the job has no token yet', null, 'Call again later.');
     end if;
   exception

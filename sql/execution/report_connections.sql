@@ -1,4 +1,5 @@
--- Only a runner knows that its connections are refused: its jobs look as if they were running.
+-- Lets a runner report that the server refuses to give it more connections. Nobody else can tell, because the jobs that
+-- wait for a connection look as if they were running.
 create or replace function mdm.report_connections(p_runner_id text, p_refused boolean)
 returns void
 language plpgsql

@@ -1,5 +1,6 @@
--- Like start_cool_down, for a provider that limits each connection. That function is released, so it cannot take
--- another parameter.
+-- Like start_cool_down, for a provider that limits each of a customer's connections, such as a shop, which the jobs
+-- name in their lock key. It is a separate function because start_cool_down is released, and cannot take another
+-- parameter.
 create or replace function mdm.start_lock_key_cool_down(
   p_job_id bigint,
   p_lease_no bigint,

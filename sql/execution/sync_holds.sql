@@ -1,5 +1,8 @@
--- Cancelling a job changes its status at once, but only its runner knows when the handler has stopped. The runner names
--- what has stopped rather than what is active, because a job can be cancelled before the answer to its claim arrives.
+-- Lets a runner end its holds. Cancelling a running job changes its status at once, but only the runner knows when the
+-- handler has stopped. Until then, a "hold" keeps the job's lock key and slots occupied.
+--
+-- The runner names the leases whose handlers have stopped, rather than those that are still active. A job can be
+-- cancelled before the answer to its claim arrives, so a list of active leases could lack a job that is about to start.
 create or replace function mdm.sync_holds(
   p_runner_id text,
   p_stopped_lease_nos bigint[],

@@ -1,4 +1,5 @@
--- Interrupts a long job that has saved its progress, so that its worker can take another job.
+-- Returns a long job that has saved its progress to the queue, so that its worker can take another job. This is called
+-- "giving way", and its rules are in _giving_way.sql.
 create or replace function mdm.yield_job(p_job_id bigint, p_lease_no bigint)
 returns void
 language plpgsql
@@ -15,7 +16,7 @@ declare
 begin
   perform mdm.require_isolation();
   perform mdm._lock_leased(p_job_id, p_lease_no);
-  delete from mdm.aa_job_refusal r where r.job_id = p_job_id;  -- this run was not refused
+  delete from mdm.aa_job_refusal r where r.job_id = p_job_id;  -- this run was not throttled, so that count restarts
   insert into mdm.aa_job_step (job_id, name, value)
   select j.id, 'jobrunner.gave_way', 'true'
   from mdm.aa_job j
@@ -23,14 +24,16 @@ begin
     and (j.idempotency_key is not null) is true  -- IS TRUE keeps the planner to the primary key
   on conflict do nothing;
   v_due_at := mdm._due_time_after_yield(p_job_id);
-  -- Many releases are a sign of a job that gets nowhere. This one has made progress, so the count starts again.
-  -- Its isolation ends too, or every turn would idle a process.
+  -- A high count of releases is a sign of a job that gets nowhere. This job has made progress, so the count starts
+  -- again. Its isolation after crashes (run_alone) ends too, or a whole process would be kept idle each time it
+  -- resumed.
   update mdm.aa_job j
   set (available_at, due_at, releases, run_alone) = (v_due_at, null, 0, false)
   where j.id = p_job_id;
   perform mdm._release_locked(array[p_job_id], array[null::interval], mdm._yield_reason(), false);
-  -- It joins its tenant's queue like a woken job. Otherwise a claim could admit the next job while another claim has
-  -- only locked this one.
+  -- If its tenant may run only one job at a time, the job joins the queue of that limit, like a job that was parked and
+  -- has been woken. Otherwise, while one claim had locked this job but not yet started it, another claim could give the
+  -- tenant's slot to the next job.
   update mdm.aa_job j
   set (due_at, limited_by) = (j.available_at, mdm._tenant_limit(j.tenant_id, j.job_kind))
   where j.id = p_job_id
@@ -39,7 +42,8 @@ end
 $$;
 
 comment on function mdm.yield_job(bigint, bigint) is
-  'Like release_job, for a long job that has saved its progress and gives way to others; find_jobs_to_yield says '
-  'when. It goes behind the due jobs of its priority, but stays ahead of those that wait for its lock key or for a '
-  'limit of one. It holds no slot, and needs a new token to resume. For on_conflict update, it counts as running. Its '
-  'count of releases starts again at 1. Raises MJ001 if the lease is lost.';
+  'Like release_job, for a long job that has saved its progress and gives way to others; find_jobs_to_yield says when. '
+  'The job goes behind the due jobs of its priority, but stays ahead of those that wait for its lock key or for a '
+  'concurrency limit of one. Meanwhile it holds no slot, and under a rate it needs a new token to resume. An enqueue '
+  'with on_conflict update treats it as running. Its count of releases starts again at 1. Raises MJ001 if the lease is '
+  'lost.';

@@ -89,7 +89,7 @@ $$;
 comment on function mdm._may_have_finished_jobs(mdm.aa_job_cool_down, timestamptz) is
   'Whether a job in the scope of a cool-down may have been done after p_since. Private.';
 
--- This starts from the cool-downs, and not from overdue jobs. A refused job goes to the back of its queue, so in a
+-- This starts from the cool-downs, and not from overdue jobs. A throttled job goes to the back of its queue, so in a
 -- short queue none ever becomes overdue.
 create or replace function mdm._check_cool_downs(p_kind mdm.aa_job_kind)
 returns setof mdm._incident
