@@ -1,6 +1,6 @@
 -- Checking, describing and locking the schedules that an application keeps at run time. Their names and times often
--- come from a customer's form. So a mistake in those is returned instead of raised, which would abort the caller's
--- transaction.
+-- come from a form that a customer fills in. So a mistake in those is returned as {"problem": ...}. Raising an error
+-- would abort the caller's transaction.
 
 create or replace function mdm._form_problem(p_field text, p_cause text, p_remedy text)
 returns jsonb
@@ -12,7 +12,7 @@ as $$
 $$;
 
 comment on function mdm._form_problem(text, text, text) is
-  'Returns the answer for a mistake in a field. Private.';
+  'Returns the {"problem": ...} object that reports a mistake in a field of a form. Private.';
 
 create or replace function mdm._interval_in_words(p_interval interval)
 returns text
@@ -30,7 +30,8 @@ $$;
 
 comment on function mdm._interval_in_words(interval) is 'Returns a text such as 90 minutes or 1 day. Private.';
 
--- Fills in the defaults. The options come from the program, so a mistake in them is raised.
+-- Fills in the defaults. The options come from the program and not from a customer, so a mistake in them raises an
+-- error.
 create or replace function mdm._schedule_options(p_options jsonb, p_own_defaults jsonb)
 returns jsonb
 language plpgsql
@@ -56,7 +57,8 @@ end
 $$;
 
 comment on function mdm._schedule_options(jsonb, jsonb) is
-  'Returns p_options with the options of the timing and those of p_own_defaults. Raises MJ005 for others. Private.';
+  'Returns p_options with defaults for timezone, min_interval, strict and the keys of p_own_defaults. Raises MJ005 for '
+  'any other option, or an invalid value. Private.';
 
 create or replace function mdm._timing_problem(p_cron text, p_options jsonb)
 returns jsonb
@@ -104,7 +106,8 @@ end
 $$;
 
 comment on function mdm._timing_problem(text, jsonb) is
-  'Returns the answer for a zone or expression that is invalid, or that p_options refuses; otherwise NULL. Private.';
+  'Returns a {"problem": ...} object if the time zone or expression is invalid, or if the options min_interval or '
+  'strict forbid the expression; otherwise NULL. Private.';
 
 create or replace function mdm._placeholder_problem(p_payload jsonb, p_job_kinds text[])
 returns jsonb
@@ -126,7 +129,8 @@ as $$
 $$;
 
 comment on function mdm._placeholder_problem(jsonb, text[]) is
-  'Returns the answer for a payload with "[redacted]" in place of a secret of these kinds; otherwise NULL. Private.';
+  'Returns a {"problem": ...} object if a payload has the text "[redacted]" under a key that one of these kinds '
+  'redacts; otherwise NULL. Private.';
 
 create or replace function mdm._describe_schedule(p_schedule mdm.aa_job_schedule)
 returns jsonb
@@ -164,7 +168,8 @@ as $$
 declare
   v_schedule mdm.aa_job_schedule;
 begin
-  -- Lock no other schedule: it would not run until the caller's transaction ends.
+  -- Check first that the schedule is an application's own. Any other must not be locked, because it could not run until
+  -- the caller's transaction ends.
   if exists (select from mdm.get_app_schedules(p_tenant_id, coalesce(p_name, ''))) then
     v_schedule := mdm._lock_schedule_if_exists(p_name, p_tenant_id);
   end if;

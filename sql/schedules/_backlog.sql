@@ -1,10 +1,12 @@
--- Tells a backlog of due schedules from downtime. Both make a schedule late, but only downtime makes it miss runs.
+-- Distinguishes a backlog of due schedules from downtime. In a backlog, workers are running, but more schedules are due
+-- than one call of run_schedules can fire. Both make a schedule late, but only downtime counts as missing runs, which
+-- the schedule's setting "missed" may then skip.
 --
--- Writes aa_job_schedule_backlog, and never waits for a row. A bound login fires only the schedules of its tenants, so
--- each binding has its own backlog.
+-- Writes aa_job_schedule_backlog, and never waits for a row. A login that is bound to some tenants fires only their
+-- schedules. So each such set of tenants (a "binding") has its own backlog.
 
--- A backlog that nobody has worked on for two minutes has turned into downtime. pg_cron calls only once a minute.
--- Inlined.
+-- A backlog that nobody has worked on for two minutes has turned into downtime. The limit is that long because pg_cron
+-- calls only once a minute. The planner inlines this function.
 create or replace function mdm._schedule_backlogs(p_now timestamptz)
 returns setof mdm.aa_job_schedule_backlog
 language sql
@@ -57,7 +59,8 @@ end
 $$;
 
 comment on function mdm._delete_schedule_backlog(timestamptz) is
-  'Deletes the backlog of the caller''s binding, and abandoned ones, if they were seen since p_since. Private.';
+  'Deletes the backlog of the caller''s binding, and any backlogs that workers have abandoned. It reads only rows '
+  'whose seen_at is p_since or later. Private.';
 
 create or replace function mdm._record_schedule_backlog(p_now timestamptz)
 returns void
@@ -82,4 +85,4 @@ end
 $$;
 
 comment on function mdm._record_schedule_backlog(timestamptz) is
-  'Records that a call which began at p_now has left due schedules to the next one. Private.';
+  'Records that the call of run_schedules that began at p_now has left due schedules to the next call. Private.';

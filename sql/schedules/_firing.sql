@@ -1,12 +1,17 @@
--- The order in which due schedules fire. It matters when there are more than one call has time for.
+-- Fires due schedules, which means enqueueing their jobs. Their order matters when more are due than one call has time
+-- for.
 --
--- Crowds form at times of day, such as 9:00, so two queues alternate:
---   - Schedules with one time of day, oldest first. They come from an index, so their number does not slow a call down.
---   - Frequent schedules. Their expressions take turns, so that a crowd of hourly ones holds up no other.
+-- Thousands of schedules can become due together at a popular time of day, such as 9:00. So that they do not hold up
+-- schedules that run often, a call alternates between two queues:
+--   - Schedules that run at a single time of day, oldest first. They are read in the order of an index, so their number
+--     does not slow a call down.
+--   - All others, which are called "frequent". Their different expressions take turns, so that a burst of hourly
+--     schedules does not hold up one that runs every minute.
 --
--- Rejected: giving part of each call to the newest. At 9:00, a frequent schedule is exactly as old as the crowd.
+-- Rejected: giving part of each call to the schedules that became due last. At 9:00, a schedule that runs every minute
+-- becomes due together with thousands of daily ones, so age alone cannot put it first.
 
--- Inlined, so that it matches the predicate of ix_aa_job_schedule_frequent.
+-- The planner inlines this function, so a condition that calls it matches the predicate of ix_aa_job_schedule_frequent.
 create or replace function mdm._is_frequent(p_cron text)
 returns boolean
 language sql
@@ -32,7 +37,7 @@ declare
   v_daily refcursor;
   v_frequent refcursor;
   v_queue refcursor;
-  v_queues refcursor[];  -- those with more schedules, in the order of their turns
+  v_queues refcursor[];  -- the cursors that may have more schedules, in the order of their turns
   v_schedule mdm.aa_job_schedule;
   v_job_id bigint;
 begin
@@ -72,7 +77,8 @@ begin
     fetch v_queue into v_schedule;
     continue when not found;
     v_queues := v_queues || v_queue;
-    -- The calling runner also has jobs to claim. Its next call continues here. Each queue gets at least one turn.
+    -- Stop when time is up, because the calling runner also has jobs to claim. Its next call fires the remaining
+    -- schedules. Each queue gets at least one turn.
     o_is_cut_short := o_visited >= cardinality(v_queues)
       and mdm._is_time_up(p_now, p_has_done_enough => o_visited >= p_enough);
     exit when o_is_cut_short;
@@ -81,7 +87,8 @@ begin
       v_job_id := mdm._run_due_schedule(v_schedule, p_now);
       o_jobs := o_jobs + num_nonnulls(v_job_id);
     exception
-      -- for example a disabled kind: retry later, without holding up other schedules
+      -- The job cannot be enqueued, for example because its kind is disabled. Retry in a minute, and go on to the other
+      -- schedules.
       when others then
         update mdm.aa_job_schedule s
         set problem = mdm.cut_bytes(sqlerrm, mdm._max_error_bytes()),
@@ -95,4 +102,5 @@ end
 $$;
 
 comment on function mdm._fire_due_schedules(timestamptz, timestamptz, int) is
-  'Locks and fires due schedules until time is up, which is sooner after p_enough of them. Private.';
+  'Locks and fires due schedules until its time is up. It gets less time once it has handled p_enough of them. '
+  'Private.';

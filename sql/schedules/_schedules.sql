@@ -1,8 +1,9 @@
 -- Validating, finding and changing one schedule.
 
--- AT TIME ZONE also takes abbreviations and POSIX rules, which are no zones. Neither has the form Area/City, so only
--- other names need pg_timezone_names, which reads every zone file. It leaves out the copies under right/, which count
--- leap seconds and give wrong times.
+-- AT TIME ZONE also accepts abbreviations and POSIX rules, which are not time zones. Neither has the form Area/City, so
+-- for UTC and names of that form it is enough that AT TIME ZONE accepts them. Other names are looked up in
+-- pg_timezone_names, which is slow because it reads every zone file. Names under right/ are looked up too, and so
+-- rejected, because that view leaves them out: those copies of the zones count leap seconds, and give wrong times.
 create or replace function mdm._is_time_zone(p_name text)
 returns boolean
 language plpgsql
@@ -20,7 +21,8 @@ exception
 end
 $$;
 
-comment on function mdm._is_time_zone(text) is 'Returns whether a zone has this name, in any case. Private.';
+comment on function mdm._is_time_zone(text) is
+  'Returns whether a time zone has this name, in upper or lower case. Private.';
 
 create or replace function mdm._oversized_step_field(p_cron text)
 returns int
@@ -36,7 +38,8 @@ as $$
 $$;
 
 comment on function mdm._oversized_step_field(text) is
-  'Returns the number of the first field of a valid expression whose step is larger than the field, or NULL. Private.';
+  'Returns the position of the first field of a valid expression whose step exceeds the field''s range, such as */90 '
+  'for minutes; otherwise NULL. Private.';
 
 -- Validates the timing of a schedule. Legal forms that rarely mean what was intended get a warning.
 create or replace function mdm._check_schedule(p_cron text, p_timezone text, p_missed text)
@@ -109,7 +112,8 @@ end
 $$;
 
 comment on function mdm._check_lock_key(mdm.aa_job_schedule) is
-  'Raises MJ005 if a schedule has a lock key although it needs its own. Private.';
+  'Raises MJ005 if a schedule without overlap has a lock key, because such a schedule gives its jobs a lock key of its '
+  'own. Private.';
 
 -- Waits if a runner is enqueueing the schedule's job. Two queries, because no index serves IS NOT DISTINCT FROM.
 create or replace function mdm._lock_schedule_if_exists(p_name text, p_tenant_id uuid)
@@ -160,8 +164,8 @@ $$;
 comment on function mdm._lock_schedule(text, uuid) is
   'Locks and returns a schedule. Raises MJ005 if it does not exist. Private.';
 
--- Stores the new settings of a locked schedule. Runs that are due stay due, at the times of the old expression: the
--- latest one, or each of them if missed is all.
+-- Stores the new settings of a locked schedule. If the expression changes, runs that are already due under the old
+-- expression stay due, at their old times: every such run if the setting missed is "all", and otherwise the latest.
 create or replace function mdm._change_schedule(p_old mdm.aa_job_schedule, p_new mdm.aa_job_schedule)
 returns timestamptz
 language plpgsql
@@ -174,7 +178,8 @@ declare
 begin
   perform mdm._check_lock_key(p_new);
   if (p_new.cron, p_new.timezone) = (p_old.cron, p_old.timezone) then
-    -- A stored time that is too far ahead came from a wrong clock.
+    -- The timing is unchanged. A stored next_at that is later than the upcoming run was computed while the clock was
+    -- ahead.
     v_next_at := least(p_old.next_at, c_upcoming_at);
   elsif p_old.paused or p_old.next_at > c_now then
     v_next_at := c_upcoming_at;
@@ -201,8 +206,9 @@ $$;
 comment on function mdm._change_schedule(mdm.aa_job_schedule, mdm.aa_job_schedule) is
   'Validates and stores the settings of p_new, and returns the next run time. Errors: MJ005 invalid setting. Private.';
 
--- Creates a schedule, or changes the columns that p_settings names. If p_settings has from_app and the schedule has
--- the other value, it stays as it is: applications and deployments never replace each other's schedules.
+-- Creates a schedule, or changes the columns that p_settings names. If p_settings has from_app, and the existing
+-- schedule has the opposite value, the schedule is left unchanged. So applications (from_app true) and the declarations
+-- of a deployment (false) never replace each other's schedules.
 create or replace function mdm._put_schedule(p_name text, p_tenant_id uuid, p_settings jsonb, p_actor_principal_id uuid)
 returns mdm.aa_job_schedule
 language plpgsql
@@ -212,7 +218,7 @@ declare
   v_old mdm.aa_job_schedule;
   v_new mdm.aa_job_schedule;
 begin
-  -- A second round follows if another session has just created the schedule.
+  -- The loop repeats if another session creates the schedule between the lookup and the insert.
   loop
     v_old := mdm._lock_schedule_if_exists(p_name, p_tenant_id);
     exit when v_old.id is not null;

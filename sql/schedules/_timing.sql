@@ -1,6 +1,7 @@
 -- Computing run times from cron expressions and intervals.
 
--- Splits a range that passes the end of its field, such as 22-2 or fri-mon. With a step, it lists the values.
+-- Cron does not allow a range that wraps around the end of its field, such as 22-2 or fri-mon. For the hint of the
+-- error, this builds a valid equivalent: two ranges, or a list of the values if the range has a step.
 create or replace function mdm._unwrap_range(
   p_from int, p_to int, p_step int, p_first int, p_last int, p_names text[])
 returns text
@@ -23,7 +24,8 @@ as $$
 $$;
 
 comment on function mdm._unwrap_range(int, int, int, int, int, text[]) is
-  'Returns a valid list for a range whose end is below its start, with p_names if there are any. Private.';
+  'Returns a valid cron list for a range whose end is below its start. It uses p_names, if given, instead of numbers. '
+  'Private.';
 
 -- Expands one field of a cron expression. Each part is validated before it is expanded.
 create or replace function mdm._cron_field(p_field text, p_what text, p_first int, p_last int, p_names text[])
@@ -162,7 +164,7 @@ $$;
 comment on function mdm._parse_cron(text) is
   'Returns the numbers that each field of a cron expression or macro matches. Raises MJ005 if it is invalid. Private.';
 
--- Inlined. The date -1 is the last day of the month, and Sunday is both 0 and 7.
+-- In p_dates, -1 is the last day of the month. Sunday is both 0 and 7. The planner inlines this function.
 create or replace function mdm._is_cron_day(
   p_day date, p_dates int[], p_months int[], p_weekdays int[], p_needs_both_days boolean)
 returns boolean
@@ -194,7 +196,7 @@ declare
   v_day date := v_wall;
   v_next timestamptz;
 begin
-  -- leap days on the same weekday are at most 40 years apart
+  -- The rarest match is a leap day on a given weekday, and those are at most 40 years apart.
   for i in 0 .. 41 * 366 loop
     if mdm._is_cron_day(v_day, v_cron.o_dates, v_cron.o_months, v_cron.o_weekdays, v_cron.o_needs_both_days) then
       select min(t.at)
@@ -203,17 +205,19 @@ begin
         select v_day + make_time(h.hour, m.minute, 0) as wall
         from unnest(v_hours) h (hour)
         cross join unnest(v_minutes) m (minute)
-        -- clocks change by at most two hours, so the answer is among the first candidates
+        -- Clocks change by at most two hours. So start three hours before p_after on the local clock, and the answer is
+        -- among the first 400 candidates.
         where v_day + make_time(h.hour, m.minute, 0) > v_wall - interval '3 hours'
         order by 1
         limit 400) w
-      -- a skipped time moves forward with the clock; early and late are the two occurrences of a repeated time
+      -- Convert each local time to an instant. A time that daylight saving skips moves forward with the clock. A time
+      -- that occurs twice has the instants "early" and "late", and normally runs only at the early one.
       cross join lateral (
         select w.wall at time zone p_timezone as late,
           (w.wall - interval '1 day') at time zone p_timezone + interval '24 hours' as early) l
       cross join lateral (values
         (case when l.early at time zone p_timezone = w.wall then l.early else l.late end),
-        -- a schedule that matches every hour also runs in the repeated hour
+        -- A schedule that matches every hour also runs in the repeated hour.
         (case when cardinality(v_hours) = 24 then l.late end)) t (at)
       where t.at > p_after;
       if v_next is not null then
@@ -241,7 +245,7 @@ as $$
 declare
   v_every interval := case when p_cron !~ '[*]' then mdm._parse_duration(p_cron) end;
 begin
-  -- '02:00' looks like a time of day, and months and years have no fixed length
+  -- Reject '02:00', which looks like a time of day, and months and years, which have no fixed length.
   if v_every is not null and (
     v_every < interval '1 second' or extract(epoch from v_every) % 1 <> 0 or p_cron ~* ':|mon|[0-9 ]y|p[^t]*m')
   then
@@ -256,8 +260,9 @@ $$;
 comment on function mdm._schedule_interval(text) is
   'Returns the interval of a schedule, or NULL for a cron expression. Raises MJ005 for an unusable one. Private.';
 
--- Gaps are measured on the wall clock, so that daylight saving does not make a daily schedule too frequent. Sampling
--- the next runs would miss a short gap that comes only once a month or year.
+-- Computes the shortest gap between runs from the expression's fields. Sampling the next few runs would miss a short
+-- gap that comes only once a month or year. Gaps are measured on the local clock, so that a day of 23 hours, when
+-- daylight saving begins, does not make a daily schedule count as too frequent.
 create or replace function mdm._gap_below(p_cron text, p_limit interval)
 returns interval
 language plpgsql
@@ -282,7 +287,7 @@ begin
       cross join unnest(v_cron.o_minutes) m (minute)
       cross join lateral make_interval(hours => h.hour, mins => m.minute) w (at)) t (at, gap);
   end if;
-  -- The days matter only if the last run of one can be too close to the first run of the next.
+  -- Which days match matters only if the last run of one day can be too close to the first run of the next day.
   if interval '1 day' - v_first_to_last < p_limit then
     select least(v_gap, make_interval(days => min(g.days)) - v_first_to_last)
     into v_gap
@@ -299,7 +304,8 @@ $$;
 comment on function mdm._gap_below(text, interval) is
   'Returns the shortest time between two runs of an expression if that is below p_limit, and otherwise NULL. Private.';
 
--- Four zones with daylight saving time share their name with a fixed-offset abbreviation, which AT TIME ZONE prefers.
+-- Four zones with daylight saving time share their name with an abbreviation for a fixed offset. AT TIME ZONE prefers
+-- the abbreviation, and would ignore daylight saving. So use a city that has the same rules.
 create or replace function mdm._time_zone(p_name text)
 returns text
 language sql
@@ -317,7 +323,8 @@ $$;
 
 comment on function mdm._time_zone(text) is 'Returns a name for the zone that is not also an abbreviation. Private.';
 
--- Finds the latest run time that has passed. A binary search, because a long outage may have missed millions.
+-- Finds the latest run time that has passed. It uses a binary search, because a schedule may have missed millions of
+-- runs during a long outage.
 create or replace function mdm._latest_time(p_schedule mdm.aa_job_schedule, p_now timestamptz)
 returns timestamptz
 language plpgsql
@@ -332,7 +339,8 @@ declare
   v_next timestamptz;
 begin
   if v_every is not null then
-    -- After a change, next_at can be the due run of another expression.
+    -- After a change of the schedule, next_at can be a due run of its previous expression, and later than the
+    -- interval's latest run.
     return greatest(v_at, mdm.next_time(p_schedule.cron, p_schedule.timezone, p_now) - v_every);
   end if;
   while v_seconds >= 60 loop

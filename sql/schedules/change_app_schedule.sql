@@ -1,5 +1,5 @@
--- Pauses, resumes or drops a schedule that set_app_schedule has created. A missing one does not abort the caller's
--- transaction, because another request may just have dropped it.
+-- Pauses, resumes or drops a schedule that set_app_schedule has created. If the schedule is missing, this returns false
+-- instead of aborting the caller's transaction, because another request may just have dropped it.
 create or replace function mdm.change_app_schedule(p_name text, p_action text, p_tenant_id uuid default null)
 returns boolean
 language plpgsql

@@ -7,7 +7,7 @@ parallel safe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
-set plan_cache_mode = force_custom_plan  -- which reduces the conditions to those that the index serves
+set plan_cache_mode = force_custom_plan  -- with known arguments, the ORs reduce to conditions that the index serves
 set jit = off
 as $$
 begin
@@ -23,6 +23,6 @@ end
 $$;
 
 comment on function mdm.get_app_schedules(uuid, text) is
-  'Returns a tenant''s schedules from mdm.set_app_schedule, by name, or only the one named p_name. Each has name, '
-  'tenant_id, job_kind, payload (redacted), lock_key, cron, timezone, missed, overlap, paused, next_at, last_at, '
-  'last_job_id and problem. If p_tenant_id is NULL, it returns those without a tenant.';
+  'Returns the schedules that mdm.set_app_schedule has created for a tenant, sorted by name, or only the one named '
+  'p_name. Each has name, tenant_id, job_kind, payload (redacted), lock_key, cron, timezone, missed, overlap, paused, '
+  'next_at, last_at, last_job_id and problem. If p_tenant_id is NULL, it returns those without a tenant.';

@@ -1,4 +1,5 @@
--- Enqueues the jobs of due schedules. Every runner calls it; a schedule that another session has locked is skipped.
+-- Enqueues the jobs of due schedules (see _firing.sql), and then corrects the schedules that were planned while the
+-- server's clock was ahead. Every runner calls it; a schedule that another session has locked is skipped.
 create or replace function mdm.run_schedules()
 returns table (jobs int, next_at timestamptz)
 language plpgsql
@@ -12,7 +13,7 @@ as $$
 #variable_conflict use_column
 declare
   c_enough constant int := 100;
-  c_clock_slack constant interval := interval '1 minute';  -- after a smaller step back, the clock soon catches up
+  c_clock_slack constant interval := interval '1 minute';  -- if the clock was set back by less, it soon catches up
   v_fired record;
   v_visited int;
   v_is_cut_short boolean := false;
@@ -44,16 +45,18 @@ begin
     exit when v_is_cut_short;
     v_visited := v_visited + 1;
     begin
-      -- Since v_now, another session may have enqueued a run, which must not become due again.
+      -- Pass the current time. Since v_now, another session may have enqueued a run, and replanning from v_now would
+      -- make that run due again.
       perform mdm._replan_schedule(v_schedule, clock_timestamp());
     exception
-      -- for example a zone that the server no longer knows, which the next run reports
+      -- For example, the server no longer knows the time zone. The schedule's next run reports that error.
       when others then
         update mdm.aa_job_schedule s set planned_at = v_now where s.id = v_schedule.id;
     end;
   end loop;
 
-  -- Those whose due_at has passed may still wait for their next_at. The next scan has to reach them.
+  -- A schedule whose due_at has passed may still be waiting for its next_at (see _next_due_at). So the next call's scan
+  -- must start no later than the earliest such due_at.
   select min(s.due_at), min(greatest(s.due_at, s.next_at))
   into v_first_due_at, next_at
   from mdm.aa_job_schedule s

@@ -1,12 +1,13 @@
--- Creates or replaces a schedule for an application. Unlike set_schedule it replaces only what it has created, and
--- takes no actor. That makes it fit to be granted to an application's login.
+-- Creates or replaces a schedule for an application. Unlike set_schedule, it replaces only schedules that it has
+-- created, and its caller cannot name an actor for the audit log. That makes it safe to grant to an application's
+-- login.
 create or replace function mdm.set_app_schedule(p_name text, p_cron text, p_job jsonb, p_options jsonb default '{}')
 returns jsonb
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
-set plan_cache_mode = force_custom_plan  -- which reduces the conditions to those that the index serves
+set plan_cache_mode = force_custom_plan  -- with known arguments, the OR reduces to a condition that the index serves
 set jit = off
 as $$
 declare
@@ -40,7 +41,8 @@ begin
     return v_problem;
   end if;
 
-  -- Lock no other schedule: it would not run until the caller's transaction ends.
+  -- Check first that the name does not belong to a schedule of an operator or deployment. That one must not be locked,
+  -- because it could not run until the caller's transaction ends.
   if not exists (
     select
     from mdm.aa_job_schedule s
@@ -49,7 +51,8 @@ begin
       and not s.from_app)
   then
     v_schedule := mdm._lock_schedule_if_exists(p_name, v_job.tenant_id);
-    -- A job that was read back keeps its secrets. A changed one does not: it could send them elsewhere, or show them.
+    -- get_app_schedules shows secrets as "[redacted]". If the caller passes back the same kind and payload, keep the
+    -- stored secrets. A changed job does not get them, because it could send them elsewhere, or show them.
     if v_job.job_kind = v_schedule.job_kind and v_job.payload = mdm._describe_schedule(v_schedule) -> 'payload' then
       v_payload := v_schedule.payload;
     else
@@ -77,9 +80,10 @@ comment on function mdm.set_app_schedule(text, text, jsonb, jsonb) is
   'Creates or replaces an application''s own schedule, and returns {"schedule": ...} as in mdm.get_app_schedules. '
   'p_name is unique for the job''s tenant. p_cron is as in mdm.next_time. p_job is a job as in mdm.enqueue_jobs, with '
   'only job_kind, payload, tenant_id, lock_key, priority, max_attempts and context. p_options has any of timezone, '
-  'missed and overlap as in mdm.alter_schedule; min_interval, the shortest time between runs (default 1m); and '
-  'strict, which refuses a step that is larger than its field. A paused schedule stays paused. A kind and payload '
-  'that are as mdm.get_app_schedules returned them keep their redacted values. If the name, expression or zone cannot '
-  'be used, or another payload has "[redacted]" in place of a secret, it changes nothing and returns '
-  '{"problem": {"field", "message"}}, with a message that is fit to show. Audited as job_schedule_changed. Errors: '
-  'MJ003 unknown or disabled kind; MJ005 invalid job or option; MJ007 the login is bound to other tenants.';
+  'missed and overlap as in mdm.alter_schedule; min_interval, the shortest time between runs (default 1m); and strict, '
+  'which refuses a step that is larger than its field, such as */90 for minutes. A paused schedule stays paused. If '
+  'the kind and payload are exactly as mdm.get_app_schedules returned them, the redacted values keep their stored '
+  'contents. If the name, expression or zone cannot be used, or any other payload has "[redacted]" in place of a '
+  'secret, it changes nothing and returns {"problem": {"field", "message"}}, with a message that is fit to show to a '
+  'user. Audited as job_schedule_changed. Errors: MJ003 unknown or disabled kind; MJ005 invalid job or option; MJ007 '
+  'the login is bound to other tenants.';

@@ -5,7 +5,8 @@ select s.name, s.tenant_id, s.job_kind, s.cron, s.timezone, s.missed,
   coalesce(s.problem, j.last_error) as problem, s.overlap, s.paused,
   (select t.name from mdm.aa_tenant t where t.id = s.tenant_id) as tenant_name, s.from_app
 from mdm.aa_job_schedule s
--- As _latest_job, which the reader may not call.
+-- If the latest job is a workflow that has continued in a new job, show that job. This repeats _latest_job, which a
+-- reader of the view has no privilege to call.
 cross join lateral (
   select coalesce(max(c.job_id), s.last_job_id)
   from mdm.aa_job_continuation c
