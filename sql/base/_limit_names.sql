@@ -68,7 +68,9 @@ as $$
   select 2147483647;
 $$;
 
-comment on function mdm._unlimited() is 'The size of a limit that was removed while jobs were parked for it. Private.';
+comment on function mdm._unlimited() is
+  'The size of a limit that caps no concurrency: it was removed while jobs were parked for it, or its jobs wait only '
+  'for a rate, a shared limit or a cool-down. Private.';
 
 create or replace function mdm._lock_no(p_limit text)
 returns int
