@@ -20,11 +20,12 @@ begin
   end if;
 
   -- Choose the job for the error: one that was not finished, or else one that is listed twice. A job that is listed
-  -- twice was finished only once, so its other lease counts as lost.
+  -- twice was finished only once, so name its other lease: the error must not suggest that the job is already done.
   select g.id, g.lease_no
   into v_lost
   from unnest(p_job_ids, p_lease_nos) g (id, lease_no)
-  order by coalesce(g.id = any (v_done), false), count(*) over (partition by g.id) desc, g.id, g.lease_no
+  order by coalesce(g.id = any (v_done), false), count(*) over (partition by g.id) desc, g.id,
+    mdm.lease_state(g.id, g.lease_no) = 'done'
   limit 1;
   perform mdm._raise_lease_lost(v_lost.id, v_lost.lease_no);
 end

@@ -41,6 +41,15 @@ def test_one_lost_lease_finishes_nothing_and_is_named(conn, lost):
     assert [job(conn, job_id)["status"] for job_id, _ in (good, other)] == ["running"] * 2
 
 
+@pytest.mark.parametrize("difference", [-1, 1])
+def test_job_that_is_also_listed_with_a_lost_lease_is_not_reported_as_done(conn, difference):
+    """Lease numbers are random, so the lost one can be the higher."""
+    job_id, lease_no = lease(conn)
+    with pytest.raises(psycopg.Error) as caught:
+        finish(conn, (job_id, lease_no), (job_id, lease_no + difference))
+    assert caught.value.diag.message_detail == "claimed again"
+
+
 def test_arrays_must_have_one_length(conn):
     job_id, _ = lease(conn)
     with refused("MJ005"):
