@@ -7,8 +7,8 @@
 -- places to lanes, and _fit_places here takes back the places that exceed a kind's room.
 --
 -- The rooms are a JSON object, {name of a kind or shared limit: number of jobs}. _lock_next_jobs passes it from call to
--- call, starting with '{}', and only this file looks inside. A kind's entry is the room that is still left. A kind has
--- no entry if it is not capped, or has not won a place yet. A shared limit's entry is never reduced: it is the room
+-- call, starting with '{}', and only this file looks inside. A kind's entry is the room that is still left. A kind
+-- without an entry is not capped, or has not won a place yet. A shared limit's entry is never reduced: it is the room
 -- that the limit had for the whole batch.
 --
 -- Locks the rows of aa_job_lock for the limits of those kinds, and writes aa_job_member_turn.

@@ -38,7 +38,7 @@ comment on function mdm._try_lock_worker(text) is
 
 -- Waits until the claims that held the lock at the start have ended. Later claims are not waited for: the claims of
 -- several sessions can overlap without end, so the lock may never be free. This polls, because a blocking lock request
--- would also wait for unprivileged holders.
+-- would also wait for a login that has taken the lock without the privilege to call claim_job.
 create or replace function mdm._await_claims(p_worker_id text)
 returns void
 language plpgsql

@@ -3,7 +3,8 @@
 
 -- Records the errors, and then gives each job the first outcome that applies:
 --   - It is marked done, if a newer job with its idempotency key supersedes it.
---   - It is released without using an attempt, if a failover interrupted the run and the error is retryable.
+--   - It is released without using an attempt, if a failover interrupted the run, the error is retryable, and the job
+--     has been recovered fewer than five times.
 --   - It moves to the dead letter queue, if the error is not retryable or it has no attempts left.
 --   - It is retried after the requested delay, or else after its backoff.
 --

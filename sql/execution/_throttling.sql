@@ -175,8 +175,8 @@ begin
     -- The job stands aside for long enough that the other jobs get a try. They may wait for a slow rate, for busy
     -- workers, or behind more jobs like this one. The best estimate is c_queued: how long this job took to run again
     -- after its previous cool-down or delay. But that time may include a pause or downtime, and the other jobs may be
-    -- unable to run at all. So the delay has a cap, which starts low and grows only if the job has to stand aside
-    -- again.
+    -- unable to run at all. So the delay has a cap, which starts low and quadruples each time that the job is throttled
+    -- again in a row.
     v_cap := least(p_length * 4 ^ least(io_throttling.refusals, 10), c_doubles_up_to);
     v_cap := greatest(v_cap, 3 * mdm._token_interval(p_job.id)) * (1 + mdm._count_blamed_jobs(p_cool_down));
     v_delay := greatest(least(3 * c_queued, v_cap), p_length * least(io_throttling.refusals, 10));

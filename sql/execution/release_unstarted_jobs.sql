@@ -20,6 +20,6 @@ end
 $$;
 
 comment on function mdm.release_unstarted_jobs(bigint[], bigint[], interval[]) is
-  'Like release_jobs, for jobs whose handlers were not called under these leases. They do not count towards a rate. A '
-  'job that has not started under an earlier lease either can still expire, and a delay does not move the time at '
-  'which it expires. Raises MJ005 if the arrays differ in length.';
+  'Like release_jobs, for jobs whose handlers were not called under these leases. They do not count towards a rate. '
+  'Only a job that has never started can expire. So unless it has started under an earlier lease, the job can still '
+  'expire, and a delay does not move the time at which it expires. Raises MJ005 if the arrays differ in length.';

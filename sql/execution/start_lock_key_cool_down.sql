@@ -1,6 +1,6 @@
--- Like start_cool_down, for a provider that limits each of a customer's connections, such as a shop, which the jobs
--- name in their lock key. It is a separate function because start_cool_down is released, and cannot take another
--- parameter.
+-- Like start_cool_down, but holds back only the jobs with this job's tenant and lock key. It is for a provider that
+-- limits each connected account, such as a shop, where the lock key names that account. It is a separate function
+-- because earlier releases have fixed the parameters of start_cool_down.
 create or replace function mdm.start_lock_key_cool_down(
   p_job_id bigint,
   p_lease_no bigint,

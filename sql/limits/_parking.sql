@@ -74,9 +74,9 @@ comment on function mdm._park_jobs(bigint[], text, bigint[]) is
 -- with a lock key are left to _admit_jobs, because they may have to wait for the key instead.
 --
 -- If the kind has joined a shared limit and has neither a concurrency limit nor a max_rate_per_tenant of its own, the
--- limit that is full must be the shared one. The tenant's later jobs in the other kinds of that shared limit are then
--- parked too, if the claim serves those kinds. In those other kinds, jobs that the claim has admitted, or that have
--- been woken, are left alone.
+-- shared limit is taken to be the one that is full, although the cause may also be the tenant's own rate for the kind.
+-- The tenant's later jobs in the other kinds of that shared limit are then parked too, if the claim serves those kinds.
+-- In those other kinds, jobs that the claim has admitted, or that have been woken, are left alone.
 create or replace function mdm._park_jobs_behind(
   p_parked_ids bigint[],
   p_admitted_ids bigint[],

@@ -65,10 +65,10 @@ $$;
 comment on function mdm._has_unfinished_members(bigint) is
   'Whether a job is the callback of a batch that still has pending or running jobs. Private.';
 
--- Every pending, running or dead job of a strict kind can be the blocker, with two exceptions. One is a dead job that
--- cannot be replayed. The other is a batch's callback while the batch has unfinished jobs. The callback has a lower ID
--- than those jobs, so if they shared its lock key, they would wait for the callback, and the callback for them,
--- forever. A workflow that is waiting does block, because it has already begun its work. Inlined.
+-- Every pending, running or dead job of a strict kind can be the blocker, with two exceptions. A dead job does not
+-- block if it cannot be replayed. A batch's callback does not block while the batch has unfinished jobs. The callback
+-- has a lower ID than those jobs, so if they shared its lock key, they would wait for the callback, and the callback
+-- for them, forever. A workflow that is waiting does block, because it has already begun its work. Inlined.
 create or replace function mdm._may_block(p_job mdm.aa_job)
 returns boolean
 language sql

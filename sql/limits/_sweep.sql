@@ -419,6 +419,6 @@ end
 $$;
 
 comment on function mdm._sweep(text, text[], uuid[], boolean) is
-  'Serves requests for wake-ups, and does the next piece of a sweep, or a whole sweep (p_is_whole): drops the holds '
-  'of runners that are not alive, and wakes the jobs that may run. Returns the number of holds dropped plus jobs '
-  'woken. The other arguments are those of the calling claim. Private.';
+  'Serves requests for wake-ups, and does the next piece of a sweep, or a whole sweep (p_is_whole): drops the holds of '
+  'runners that are not alive, and wakes the jobs that may run. Returns the number of changes: delays of throttled '
+  'jobs ended, holds dropped and jobs woken. The other arguments are those of the calling claim. Private.';

@@ -249,5 +249,6 @@ end
 $$;
 
 comment on function mdm._serve_wake_ups(bigint, text[], uuid[], timestamptz) is
-  'Wakes the jobs that are next for the requested lock keys and tenant limits. Returns how many, and whether the next '
-  'claim should go on at once. p_kinds and p_tenant_ids are those of the calling claim. Private.';
+  'Wakes the jobs that are next for the requested lock keys and tenant limits. Returns how many it woke, and whether '
+  'requests remain that the next claim should serve at once. p_kinds and p_tenant_ids are those of the calling claim. '
+  'Private.';

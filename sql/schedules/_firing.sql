@@ -3,8 +3,8 @@
 --
 -- Thousands of schedules can become due together at a popular time of day, such as 9:00. So that they do not hold up
 -- schedules that run often, a call alternates between two queues:
---   - Schedules that run at a single time of day, oldest first. They are read in the order of an index, so their number
---     does not slow a call down.
+--   - Schedules that name a single time of day (see _is_frequent), oldest first. They are read in the order of an
+--     index, so their number does not slow a call down.
 --   - All others, which are called "frequent". Their different expressions take turns, so that a burst of hourly
 --     schedules does not hold up one that runs every minute.
 --
@@ -21,7 +21,9 @@ as $$
   select p_cron !~ '^([0-9]+ +[0-9]+ |@(daily|weekly|monthly|yearly))';
 $$;
 
-comment on function mdm._is_frequent(text) is 'False for an expression that names a single time of day. Private.';
+comment on function mdm._is_frequent(text) is
+  'False for an expression that begins with one minute and one hour, and for @daily, @weekly, @monthly and @yearly. '
+  'Private.';
 
 create or replace function mdm._fire_due_schedules(
   p_since timestamptz,
