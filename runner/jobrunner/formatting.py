@@ -87,4 +87,4 @@ def with_children(verb: str, children: int) -> str:
     """Write the end of a confirmation that also changes children, such as " and cancel 80 children"."""
     if not children:
         return ""
-    return f" and {'' if verb == 'replay' else 'cancel '}{children:,} {'child' if children == 1 else 'children'}"
+    return f" and {'cancel ' if verb == 'discard' else ''}{children:,} {'child' if children == 1 else 'children'}"

@@ -148,7 +148,7 @@ begin
     o_cause := 'running job';
     o_problem := format('job %s (%s) has held %s for %s', p_job_id, v_job.job_kind, p_what,
       mdm._spoken(clock_timestamp() - v_job.claimed_at));
-    o_remedy := format('If it hangs, run "jobrunner stop %s", restart %s unless it has --processes, and give %s a '
+    o_remedy := format('If it hangs, run "jobrunner cancel %s", restart %s unless it has --processes, and give %s a '
       'timeout.', p_job_id, mdm._process_of(v_job.claimed_by), v_job.job_kind);
   end if;
 end
@@ -168,7 +168,7 @@ stable
 parallel safe
 as $$
   select format('job %s has stopped for a repair, and job %s waits for it', p_job_id, p_parent_id),
-    format('Do what its error says and run "jobrunner dlq replay %1$s", or give it up with "jobrunner stop %1$s".',
+    format('Do what its error says and run "jobrunner dlq replay %1$s", or give it up with "jobrunner cancel %1$s".',
       p_job_id);
 $$;
 
@@ -333,12 +333,12 @@ begin
     when o_cause = 'deadlock' then
       o_problem := format('there is a deadlock: the jobs %s wait for each other and for each other''s lock keys',
         v_root.o_detail);
-      o_remedy := format('Run "jobrunner stop %1$s", and "jobrunner dlq replay %1$s" once the others are done. Then '
+      o_remedy := format('Run "jobrunner cancel %1$s", and "jobrunner dlq replay %1$s" once the others are done. Then '
         'let these workflows take their lock keys in one order.', o_job_id);
     when o_cause = 'lock key blocked' then
       o_cause := 'dead job';
       o_problem := format('job %s is dead and blocks %s', o_job_id, v_key);
-      o_remedy := format('Fix the cause and run "jobrunner dlq replay %1$s", or skip it with "jobrunner stop %1$s".',
+      o_remedy := format('Fix the cause and run "jobrunner dlq replay %1$s", or skip it with "jobrunner cancel %1$s".',
         o_job_id);
     when o_cause = 'waits for jobs' and mdm._needs_repair(v_root.o_blocker_id) then
       o_cause := 'dead job';
@@ -347,13 +347,13 @@ begin
     when o_cause = 'not due' then
       o_cause := case when v_waiter.attempts > 0 then 'retrying job' else 'delayed job' end;
       o_problem := format('job %s must finish first, and is %s', o_job_id, left(v_root.o_detail, 300));
-      o_remedy := format('%s mdm.run_job_now(%2$s), or skip it with "jobrunner stop %2$s".',
+      o_remedy := format('%s mdm.run_job_now(%2$s), or skip it with "jobrunner cancel %2$s".',
         case when v_waiter.attempts > 0 then 'Fix the cause and call' else 'Call' end, o_job_id);
     when o_cause = 'waits for a signal' then
       o_cause := 'signal';
       o_problem := format('job %s must finish first, and its %s', o_job_id, v_root.o_detail);
       o_remedy := format('Send it with that command or from the job''s page in the dashboard, or skip the job with '
-        '"jobrunner stop %s".', o_job_id);
+        '"jobrunner cancel %s".', o_job_id);
     when o_cause = 'sleeping' then
       o_cause := 'sleep';
       o_problem := format('job %s must finish first, and %s', o_job_id, v_root.o_detail);

@@ -19,7 +19,7 @@ from jobrunner.celery.messages import task_ids
 
 KEPT: Final = timedelta(days=400)  # a task may be due far in the future
 INSTEAD: Final = {
-    "purge": "jobrunner jobs stop",
+    "purge": "jobrunner jobs cancel",
     "rate_limit": "mdm.set_job_kind with max_rate",
     "shutdown": "SIGTERM",
     "cancel_consumer": "jobrunner pause",

@@ -51,7 +51,7 @@ def one_by_one(
         states = [row for job_id in jobs for row in session.run(get_job(job_id=job_id)) or [(job_id, *gone)]]
         show(["job_id", "kind", "tenant", "status", "attempts", "last_error"], states, as_json=as_json)
         _warn(notes)
-        if not confirmed(f"{verb} {jobs_text(len(jobs))}{_children(session, verb, jobs)}?"):
+        if not confirmed(f"{_word(verb)} {jobs_text(len(jobs))}{_children(session, verb, jobs)}?"):
             return
     outcomes = [_outcome(session.run, job_id, act(job_id)) for job_id in jobs]
     advice = {note.job_id: note.detail for note in notes if note.reason == "parent dead" and note.job_id in jobs}
@@ -86,7 +86,7 @@ def in_bulk(
     if not yes:
         count = len(changed)
         which = jobs_text(count) if count == len(planned) else f"{count} of these {jobs_text(len(planned))}"
-        if not count or not confirmed(f"{verb} {which}{_children(session, verb, changed)}?"):
+        if not count or not confirmed(f"{_word(verb)} {which}{_children(session, verb, changed)}?"):
             return
     _show_outcomes(session.run(call(dry_run=False)), limit, none, as_json=as_json)
 
@@ -104,11 +104,16 @@ def jobs_text(count: int) -> str:
     return f"{count} job" if count == 1 else f"{count} jobs"
 
 
+def _word(verb: str) -> str:
+    """Return what a prompt calls an action. The database's name for cancelling is "stop"."""
+    return "cancel" if verb == "stop" else verb
+
+
 def _children(session: Session, verb: str, job_ids: Sequence[int]) -> str:
     """Return the end of the question. Without a terminal nothing is asked, so the number is also printed."""
     text = with_children(verb, session.run(count_affected_children(verb, job_ids))) if verb in CASCADING else ""
     if text and not _is_interactive():
-        typer.echo(f"this would {verb} {jobs_text(len(job_ids))}{text}", err=True)
+        typer.echo(f"this would {_word(verb)} {jobs_text(len(job_ids))}{text}", err=True)
     return text
 
 

@@ -19,6 +19,7 @@ class Subcommand:
     source: str  # a function or a group, below jobrunner.cli.commands
     summary: str
     takes_databases: bool = False
+    is_alias: bool = False  # its summary is its whole help, in place of the function's docstring
 
 
 SUBCOMMANDS: Final = {
@@ -33,7 +34,8 @@ SUBCOMMANDS: Final = {
         "cool_downs.cool_downs", "List or end the cool-downs that handlers have started with RateLimited."
     ),
     "explain": Subcommand("admin.explain", "Show every reason why a job is not running."),
-    "stop": Subcommand("admin.stop", "Cancel jobs by id."),
+    "cancel": Subcommand("admin.cancel", "Cancel jobs by id."),
+    "stop": Subcommand("admin.cancel", "Another name for `jobrunner cancel`.", is_alias=True),
     "signal": Subcommand("admin.signal", "Send a signal to the jobs that wait for it, now or within 30 days."),
     "recover": Subcommand(
         "recover.recover", "Recover the jobs of runners that have vanished, without waiting for their stale_ttl."
@@ -68,7 +70,8 @@ def load_subcommand(name: str) -> Any:
     if isinstance(found, typer.Typer):
         parent.add_typer(found, name=name)
     else:
-        parent.command(name)(for_each_database(found) if subcommand.takes_databases else found)
+        register = parent.command(name, help=subcommand.summary if subcommand.is_alias else None)
+        register(for_each_database(found) if subcommand.takes_databases else found)
     return typer.main.get_group(parent).commands[name]
 
 

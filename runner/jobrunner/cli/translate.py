@@ -9,8 +9,6 @@ OURS: Final = {
     "retry": "dlq replay",
     "dlq retry": "dlq replay",
     "requeue": "dlq replay",
-    "cancel": "stop",
-    "jobs cancel": "jobs stop",
     "delete": "dlq discard",
     "list": "jobs list",
     "show": "jobs show",

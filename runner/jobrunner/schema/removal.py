@@ -77,7 +77,9 @@ def _refuse_while_in_use(conn: Connection, jobs: Mapping[str, int]) -> None:
         raise JobrunnerError("this login is bound to tenants and cannot see all jobs: use one that is not")
     open_jobs = " and ".join(f"{jobs[status]} {status}" for status in ("pending", "running") if status in jobs)
     if open_jobs:
-        raise JobrunnerError(f"jobs are open ({open_jobs}): let them finish, or cancel them with `jobrunner jobs stop`")
+        raise JobrunnerError(
+            f"jobs are open ({open_jobs}): let them finish, or cancel them with `jobrunner jobs cancel`"
+        )
     logins = ", ".join(removal.cron_logins(conn))
     if logins:
         raise JobrunnerError(f"pg_cron still runs the maintenance: call mdm.unschedule_cleanup() as {logins}")

@@ -394,7 +394,7 @@ def test_warn_after_decides_when_and_a_paused_kind_raises_nothing(conn, monitor)
     make_kind(conn, KIND, warn_after="1m")
     [incident] = incidents(monitor)
     assert (incident["job_id"], incident["amount"], incident["is_critical"]) == (holder["id"], 3, True)
-    assert f'"jobrunner stop {holder["id"]}"' in incident["warning"]
+    assert f'"jobrunner cancel {holder["id"]}"' in incident["warning"]
     assert value(monitor, "select item from mdm.v_job_health limit 1") == "oldest due"
     call(conn, "pause_kind", job_kind=KIND)
     assert incidents(monitor) == []
@@ -451,7 +451,7 @@ def test_workflows_that_wait_for_each_others_keys_are_a_deadlock(conn, monitor, 
     assert (incident["cause"], incident["job_id"], incident["is_critical"]) == ("deadlock", newest, True)
     cycle = ", ".join(str(parents[0]["id"] + number) for number in range(2 * len(keys)))
     assert f"deadlock: the jobs {cycle} wait" in incident["warning"]
-    assert f'"jobrunner stop {newest}"' in incident["warning"]
+    assert f'"jobrunner cancel {newest}"' in incident["warning"]
     call(conn, "stop_job", job_id=newest)
     assert claim_one(conn, KIND)["lock_key"] == keys[-1]
 

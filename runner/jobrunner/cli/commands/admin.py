@@ -1,4 +1,4 @@
-"""The subcommands pause, resume, explain, stop and signal. Each calls one function of schema mdm."""
+"""The subcommands pause, resume, explain, cancel and signal. Each calls one function of schema mdm."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def explain(job: JobId, dsn: Dsn = None, as_json: AsJson = False) -> None:
     show_reasons(reasons, as_json=as_json)
 
 
-def stop(
+def cancel(
     jobs: JobIds,
     reason: Reason = None,
     actor: Actor = None,

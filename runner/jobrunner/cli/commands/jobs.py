@@ -1,4 +1,4 @@
-"""The subcommand `jobs`: list, show and stop jobs in any state."""
+"""The subcommand `jobs`: list, show, retry and cancel jobs in any state."""
 
 from __future__ import annotations
 
@@ -111,8 +111,9 @@ def show_it(
         raise JobrunnerError(f"job {job} {state}")
 
 
-@group.command("stop")
-def stop_them(
+@group.command("stop", help="Another name for `jobrunner jobs cancel`.")
+@group.command("cancel")
+def cancel_them(
     kind: Kind = None,
     status: Annotated[
         Open | None, typer.Option(case_sensitive=False, help="Only jobs in this state. Default: both.")
@@ -128,7 +129,7 @@ def stop_them(
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Cancel pending and running jobs by filter, after confirmation. To cancel by id, use `jobrunner stop`."""
+    """Cancel pending and running jobs by filter, after confirmation. To cancel by id, use `jobrunner cancel`."""
     filter = _selection(make_filter(kind, tenant, error=error, like=like), every=every)
     filter |= {"status": status.value} if status else {}
     act = partial(stop_jobs, reason=reason, actor_principal_id=principal(actor))

@@ -1,4 +1,4 @@
-"""The functions and views of an operator: the dead letter queue, pause, stop, explain, health."""
+"""The functions and views of an operator: the dead letter queue, pause, cancel, explain, health."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def get_job(*, job_id: int) -> Call[Rows]:
 
 
 def replay_job(job_id: int, *, reason: str | None, actor_principal_id: UUID | None) -> Call[str]:
-    """Run a dead or stopped job again. MJ002 no such job, MJ004 wrong state or superseded."""
+    """Run a dead or cancelled job again. MJ002 no such job, MJ004 wrong state or superseded."""
     return function_call("replay_job", value, job_id=job_id, reason=reason, actor_principal_id=actor_principal_id)
 
 
@@ -131,7 +131,7 @@ def successors(job_ids: Sequence[int]) -> Call[dict[int, int]]:
 
 
 def count_affected_children(action: str, job_ids: Sequence[int]) -> Call[int]:
-    """Count the other jobs that stopping or discarding these would cancel, or that replaying them would replay."""
+    """Count the other jobs that cancelling or discarding these would cancel, or that replaying them would replay."""
     return function_call("count_affected_children", value, action=action, job_ids=list(job_ids))
 
 
@@ -151,7 +151,7 @@ def discard_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[i
 
 
 def stop_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[int, str]]]:
-    """Stop the pending and running jobs that match a filter; returns ids and outcomes. MJ005, MJ006 bad filter."""
+    """Cancel the pending and running jobs that match a filter; returns ids and outcomes. MJ005, MJ006 bad filter."""
     return function_call("stop_jobs", outcomes, "job_id, outcome", filter=Jsonb(filter), **options)
 
 
