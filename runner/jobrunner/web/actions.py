@@ -65,7 +65,7 @@ class Result:
 ACTIONS: Final = {
     "replay": Action("Replay", "replay_job", "A replayed job runs again, with its attempts reset."),
     "discard": Action("Discard", "discard_job", "A discarded job is deleted. The audit log keeps its payload."),
-    "stop": Action("Stop", "stop_job", "A stopped job is cancelled. It runs again only if you replay it."),
+    "stop": Action("Cancel", "stop_job", "A cancelled job runs again only if you replay it."),
     "run": Action("Run", "run_job_now", "A delayed or sleeping job becomes due now. Pauses and limits still apply."),
     "retry": Action("Retry", "retry_jobs", "Jobs that are waiting for a retry run now. Other jobs keep their time."),
     "signal": Action("Send", "send_signal", "Every job of this tenant that waits for it gets the value."),
@@ -83,7 +83,7 @@ ACTIONS: Final = {
     "limit-kind": Action("Limit", "set_job_kind", "Applies across all runners, at once. Empty means no limit."),
     "limit-shared": Action("Limit", "set_shared_limit", "Applies to all its kinds together. Empty means no limit."),
     "end-cool-down": Action(
-        "End", "end_cool_down", "Its jobs start again now. If the provider still refuses them, a new cool-down begins."
+        "End", "end_cool_down", "Its jobs start again now. If they are throttled again, a new cool-down begins."
     ),
     "pause-schedule": Action("Pause", "pause_schedule", "The schedule enqueues no jobs until you resume it."),
     "resume-schedule": Action("Resume", "resume_schedule", "The schedule continues with its next run."),
@@ -96,7 +96,7 @@ ACTIONS: Final = {
 ON_JOBS: Final = {
     "replay": JobCalls("replayed", operator.replay_job, operator.replay_jobs),
     "discard": JobCalls("discarded", operator.discard_job, operator.discard_jobs),
-    "stop": JobCalls("stopped", operator.stop_job, operator.stop_jobs),
+    "stop": JobCalls("cancelled", operator.stop_job, operator.stop_jobs),
     "run": JobCalls("made due", dashboard.run_job_now),
     "retry": JobCalls("made due", dashboard.run_job_now, operator.retry_jobs),
 }

@@ -69,13 +69,13 @@ def test_confirmations_count_the_children(dashboard, guarded, conn):
     parent = start_parent(conn)
     wait(conn, parent, CHILD, CHILD)
     browser, job_id = Browser(dashboard).log_in(ADMIN), parent["id"]
-    assert "Stop 1 job and cancel 2 children?" in browser.text("/act/stop?job_kind=parent")
+    assert "Cancel 1 job and 2 children?" in browser.text("/act/stop?job_kind=parent")
     assert "Discard 1 job and cancel 2 children?" in browser.text(f"/act/discard?job_id={job_id}")
-    assert "Stop 2 jobs and cancel 1 child?" in browser.text(f"/act/stop?job_id={job_id},{job_id + 1}")
+    assert "Cancel 2 jobs and 1 child?" in browser.text(f"/act/stop?job_id={job_id},{job_id + 1}")
     for command in (f"stop {job_id}", "jobs stop --kind parent"):
         assert "this would cancel 1 job and 2 children" in run(guarded.dsn(), *command.split())[2]
     browser.post("/act/stop", job_id=job_id)
-    assert "1 job stopped. Children cancelled: 2." in browser.text("/jobs")
+    assert "1 job cancelled. Children cancelled: 2." in browser.text("/jobs")
     assert "Replay 1 job and 2 children?" in browser.text(f"/act/replay?job_id={job_id}")
 
 
