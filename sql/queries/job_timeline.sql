@@ -1,4 +1,9 @@
 -- Merges a job's row, steps, failed attempts and audit rows into one sequence in which every event appears once.
+--
+-- The stored times alone do not give the order. A signal can be older than the job that receives it. A claim reads the
+-- clock before it searches, so it can be dated before the enqueue, failure or replay that made its job due. A step can
+-- be saved just as its job is cancelled. Such a time is moved to that of the event which it must follow or precede, and
+-- events with the same time are sorted by their stage in a job's life.
 create or replace function mdm.job_timeline(p_job_id bigint, p_full_audit boolean default false)
 returns table (at timestamptz, event text, attempt int, actor text, detail text)
 language plpgsql
@@ -49,22 +54,34 @@ begin
         and (a.occurred_at between v_job.created_at and v_job.created_at + c_near
           or a.occurred_at between v_due_at and v_due_at + c_near
           or a.occurred_at between v_until and v_until + c_near)),
-    entry (at, place, event, attempt, actor, detail) as (
+    failure as (
+      select least(s.saved_at, v_job.completed_at) as at, f.attempt, s.value ->> 'error' as error,
+        (v_job.completed_at is not null and f.attempt = v_job.attempts and s.saved_at >= v_job.claimed_at) is true
+          as ends_latest_run
+      from mdm.aa_job_step s
+      cross join lateral (select (s.value ->> 'attempt')::int) f (attempt)
+      where s.job_id = p_job_id and mdm._is_attempt_step(s.name)),
+    latest_start (at) as (
+      select greatest(v_job.claimed_at,
+        (select max(f.at) from failure f where not f.ends_latest_run),
+        (select max(a.occurred_at) from audit a where a.action = 'job_replay' or a.payload ? 'run_now'))
+      where v_job.claimed_at is not null),
+    -- The stages: 1 enqueued, 2 continues, 3 steps of earlier runs, 4 their failures, 5 other audited actions,
+    -- 6 signals, 7 the latest start, 8 its steps, 9 its failure, 10 continued, 11 the end, 12 partial.
+    entry (at, stage, event, attempt, actor, detail) as (
       select v_job.created_at, 1, 'enqueued', null::int,
         (select a.actor from audit a where a.action = 'job_enqueued' and not a.payload ? 'updated' limit 1), null
       union all
-      select v_job.claimed_at, 2, 'started', v_job.attempts, v_job.claimed_by, null
-      where v_job.claimed_at is not null
+      select l.at, 7, 'started', v_job.attempts, v_job.claimed_by, null from latest_start l
       union all
-      select s.saved_at, 3, 'step', null, null, s.name
+      select least(s.saved_at, v_job.completed_at),
+        case when s.saved_at >= (select l.at from latest_start l) then 8 else 3 end, 'step', null, null, s.name
       from mdm.aa_job_step s
       where s.job_id = p_job_id and mdm._is_handler_step(s.name)
       union all
-      select least(s.saved_at, v_job.completed_at), 4, 'failed', (s.value ->> 'attempt')::int, null, s.value ->> 'error'
-      from mdm.aa_job_step s
-      where s.job_id = p_job_id and mdm._is_attempt_step(s.name)
+      select f.at, case when f.ends_latest_run then 9 else 4 end, 'failed', f.attempt, null, f.error from failure f
       union all
-      select a.occurred_at, 5,
+      select a.occurred_at, case when a.occurred_at >= v_until then 11 else 5 end,
         case a.action
           when 'job_enqueued' then case when a.payload ? 'run_now' then 'made_due' else 'updated' end
           when 'job_dlq' then 'dead'
@@ -77,29 +94,30 @@ begin
       from audit a
       where a.action <> 'job_enqueued' or a.payload ? 'updated'
       union all
-      select v_job.completed_at, 5, o.event, null, null, null
+      select v_job.completed_at, 11, o.event, null, null, null
       from (values ('done', 'job_done', 'done'), ('dlq', 'job_dlq', 'dead'), ('failed', 'job_stop', 'stopped'))
         o (status, action, event)
       where o.status = v_job.status::text
         and not exists (select from audit a where a.action = o.action and a.occurred_at >= v_job.completed_at)
       union all
-      select s.sent_at, 3, 'signal', null, s.sender, s.key from mdm._received_signals(v_job) s
+      select s.sent_at, 6, 'signal', null, s.sender, s.key from mdm._received_signals(v_job) s
       union all
       select v_job.created_at, 2, 'continues', null, null, coalesce(
         (select max(c.job_id) from mdm.aa_job_continuation c where c.first_id = v_first_id and c.job_id < p_job_id),
         v_first_id)::text
       where v_first_id <> p_job_id
       union all
-      select v_job.completed_at, 4, 'continued', null, null, min(c.job_id)::text
+      select v_job.completed_at, 10, 'continued', null, null, min(c.job_id)::text
       from mdm.aa_job_continuation c
       where c.first_id = v_first_id and c.job_id > p_job_id
       having v_job.completed_at is not null and min(c.job_id) is not null
       union all
-      select null, 6, 'partial', null, null, null
+      select null, 12, 'partial', null, null, null
       where v_partial)
-    select e.at, e.event, e.attempt, e.actor, e.detail
+    select t.at, e.event, e.attempt, e.actor, e.detail
     from entry e
-    order by e.place > 1, e.at, e.place;
+    cross join lateral (select case when e.at < v_job.created_at then v_job.created_at else e.at end) t (at)
+    order by t.at, e.stage, e.at, e.attempt, e.detail;
 end
 $$;
 
@@ -107,7 +125,8 @@ comment on function mdm.job_timeline(bigint, boolean) is
   'Returns the events of a job in order: enqueued, updated, made_due, started (latest attempt only), step (detail is '
   'its name), signal (its key; at most 1,000), failed (the error), continues and continued (the ID of the previous or '
   'next job of its workflow), done, dead, stopped, replayed, and any other audited action. actor is the worker, or the '
-  'login and any person on whose behalf it acted. '
+  'login and any person on whose behalf it acted. A signal that was sent before the job was enqueued has the time of '
+  'the enqueue. Attempts count from 1 again after a wait or a replay. '
   'If more than 100,000 audit rows were written during the job''s life, and the log has no index on object_id, earlier '
-  'replays and stops may be missing and the last event is "partial"; pass p_full_audit to read them all. Returns no '
-  'rows if the job does not exist.';
+  'replays and cancellations may be missing and the last event is "partial"; pass p_full_audit to read them all. '
+  'Returns no rows if the job does not exist.';

@@ -14,7 +14,7 @@ from jobrunner.db.queries import dashboard, inspect, limits, operator, webhooks
 from jobrunner.db.queries import tenants as tenant_queries
 from jobrunner.db.queries.cool_downs import list_cool_downs
 from jobrunner.errors import JobrunnerError
-from jobrunner.web import actions, search, tenancy, workflows
+from jobrunner.web import actions, search, tenancy, timelines, workflows
 from jobrunner.web.alerts import alerts, unfolded
 from jobrunner.web.charts import charts
 from jobrunner.web.logins import Login
@@ -135,10 +135,13 @@ def job(login: Login, fields: Fields) -> Page:
     timeline = _timeline(login, job_id, full_audit=full_audit)
     shown = {text for event in timeline or () for text in (event.detail, f"stopped: {event.detail}")}
     workflow = workflows.troubled_first(login.ask(dashboard.job_workflow(job_id)))
+    entries = timelines.entries(job_id, timeline or (), workflow)
     return "job.html", {
         "job": job,
         "reasons": _reasons(login, job),
         "timeline": timeline,
+        "entries": entries,
+        "hides_starts": timelines.hides_starts(entries),
         "other_error": None if job.last_error in shown else job.last_error,
         "batches": login.ask(dashboard.job_batch(job_id)),
         "workflow": workflow,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -34,6 +35,63 @@ def test_job_timeline_lists_each_event_once(conn: Connection) -> None:
         ("started", None),
         ("done", None),
     ]
+
+
+def in_order(conn: Connection, job_id: int) -> list[str]:
+    """Return the events, whose times must ascend."""
+    times = [row["at"] for row in call(conn, "job_timeline", job_id=job_id)]
+    assert times == sorted(times)
+    return events(conn, job_id)
+
+
+def test_signal_is_not_dated_before_its_job(conn: Connection) -> None:
+    send(conn, "approval")
+    parent = start_parent(conn)
+    wait(conn, parent, {"signal": "approval"})
+    assert in_order(conn, parent["id"]) == ["enqueued", "signal"]
+
+
+@pytest.mark.parametrize("before", [[], ["failed"], ["failed", "dead", "replayed"]], ids=str)
+def test_start_follows_what_made_the_job_due(conn: Connection, before: list[str]) -> None:
+    """A claim reads the clock before it searches, so it can find a job that became due in a later commit."""
+    job_id = enqueue(conn)
+    if before:
+        fail(conn, claim_one(conn), retryable="dead" not in before, retry_after=timedelta(0))
+    if "replayed" in before:
+        call(conn, "replay_job", job_id=job_id)
+    latest = call(conn, "job_timeline", job_id=job_id)[-1]["at"]
+    claimed = claim_one(conn)
+    conn.execute("update mdm.aa_job set claimed_at = %s", (latest - timedelta(microseconds=1),))
+    assert in_order(conn, job_id) == ["enqueued", *before, "started"]
+    fail(conn, claimed, retryable=False)
+    assert in_order(conn, job_id) == ["enqueued", *before, "started", "failed", "dead"]
+
+
+def test_step_that_was_being_saved_precedes_the_cancellation(conn: Connection) -> None:
+    job_id = enqueue(conn)
+    call(conn, "save_step", job_id=job_id, lease_no=claim_one(conn)["lease_no"], name="charge", value={})
+    call(conn, "stop_job", job_id=job_id)
+    conn.execute("update mdm.aa_job_step set saved_at = clock_timestamp()")
+    assert in_order(conn, job_id) == ["enqueued", "started", "step", "stopped"]
+
+
+@pytest.mark.parametrize("has_one_time", [False, True])
+def test_events_of_one_transaction_or_one_instant_are_in_order(conn: Connection, has_one_time: bool) -> None:
+    with conn.transaction():
+        job_id = enqueue(conn)
+        for _ in range(2):
+            fail(conn, claim_one(conn), retry_after=timedelta(0))
+        claimed = claim_one(conn)
+        call(conn, "save_step", job_id=job_id, lease_no=claimed["lease_no"], name="charge", value={})
+        fail(conn, claimed, retryable=False)
+    if has_one_time:
+        conn.execute(
+            "delete from mdm.aa_audit_log;"
+            " update mdm.aa_job set claimed_at = created_at, completed_at = created_at;"
+            " update mdm.aa_job_step set saved_at = (select created_at from mdm.aa_job)"
+        )
+    assert in_order(conn, job_id) == ["enqueued", "failed", "failed", "started", "step", "failed", "dead"]
+    assert [row["attempt"] for row in call(conn, "job_timeline", job_id=job_id) if row["attempt"]] == [1, 2, 3, 3]
 
 
 def test_job_timeline_needs_no_audit_rows(conn: Connection) -> None:
