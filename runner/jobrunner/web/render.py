@@ -11,6 +11,7 @@ from starlette.responses import HTMLResponse
 from jobrunner.db.queries.limits import format_rate
 from jobrunner.formatting import ago, duration, process, span, with_children
 from jobrunner.web import charts, formats
+from jobrunner.web.visit import exact_fields
 
 STATUS_NAMES: Final = {"pending": "pending", "running": "running", "done": "done", "failed": "cancelled", "dlq": "dead"}
 
@@ -53,4 +54,4 @@ _pages.filters |= {
     "sparkline": charts.sparkline,
     "timestamp": formats.timestamp,
 }
-_pages.globals.update(link=link, status_names=STATUS_NAMES, with_children=with_children)
+_pages.globals.update(exact_fields=exact_fields, link=link, status_names=STATUS_NAMES, with_children=with_children)
