@@ -30,7 +30,7 @@ comment on column mdm.v_job_kind.stale_ttl is 'A running job is recovered after 
 comment on column mdm.v_job_kind.handler_timeout is 'Maximum run time of a handler; NULL means no limit.';
 comment on column mdm.v_job_kind.retention_done is 'How long done jobs are kept; NULL means forever.';
 comment on column mdm.v_job_kind.retention_dlq is 'How long dead jobs are kept; NULL means forever.';
-comment on column mdm.v_job_kind.retention_failed is 'How long stopped jobs are kept; NULL means forever.';
+comment on column mdm.v_job_kind.retention_failed is 'How long cancelled jobs are kept; NULL means forever.';
 comment on column mdm.v_job_kind.audit_level is
   '"full", or "exceptions" to omit the audit rows for enqueueing and success.';
 comment on column mdm.v_job_kind.tenant_required is 'Whether a job of this kind must name a tenant.';

@@ -23,7 +23,7 @@ comment on column mdm.v_job_counts.due is 'Pending and due now.';
 comment on column mdm.v_job_counts.later is 'Pending but not yet due: retries, delayed jobs, and those that wait.';
 comment on column mdm.v_job_counts.running is 'Claimed by a worker.';
 comment on column mdm.v_job_counts.done is 'Done and not yet purged.';
-comment on column mdm.v_job_counts.failed is 'Stopped (cancelled) jobs.';
+comment on column mdm.v_job_counts.failed is 'Cancelled jobs.';
 comment on column mdm.v_job_counts.dlq is 'Dead jobs; see mdm.v_job_dlq.';
 comment on column mdm.v_job_counts.state is
   'open, paused (jobs are not claimed) or disabled (jobs cannot be enqueued).';

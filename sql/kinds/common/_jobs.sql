@@ -62,7 +62,7 @@ begin
 end
 $$;
 
-comment on function mdm._dead_jobs(text) is 'Returns the IDs of a kind''s visible dead and stopped jobs. Private.';
+comment on function mdm._dead_jobs(text) is 'Returns the IDs of a kind''s visible dead and cancelled jobs. Private.';
 
 -- Two queries, because "status in (...)" matches none of the partial indexes.
 create or replace function mdm._open_payloads(p_job_kind text, p_without bigint[])
