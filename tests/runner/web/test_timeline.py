@@ -17,7 +17,7 @@ from runnerkit import drain, eventually
 
 pytestmark = pytest.mark.slow
 
-ONLY_LATEST = "Only the latest start is recorded."
+ONLY_LATEST = "Earlier starts are not recorded."
 RECOUNT = "Attempts count from 1 again after a wait or a replay."
 
 
