@@ -22,7 +22,7 @@ end
 $$;
 
 comment on function mdm.end_lock_key_cool_down(text, text, uuid, uuid) is
-  'Like end_cool_down, but ends only the cool-downs of this lock key, and the delays of the jobs that were refused '
+  'Like end_cool_down, but ends only the cool-downs of this lock key, and the delays of the jobs that were throttled '
   'there. Several tenants can use the same key: by default it ends those of all, and with p_tenant_id only that '
   'tenant''s. The nil UUID means the jobs without a tenant. Errors: MJ003 unknown name; MJ005 no lock key; MJ007 the '
   'login is bound to other tenants.';

@@ -331,7 +331,7 @@ begin
     return query select 'not due'::text,
       case
         when c_throttling.delayed_until = p_job.available_at
-          then format('refused %s, so other jobs go first: %s',
+          then format('throttled %s, so other jobs go first: %s',
             case c_throttling.refusals when 1 then 'again' else c_throttling.refusals || ' times in a row' end,
             p_job.last_error)
         when p_job.attempts > 0 then format('waiting to retry after attempt %s of %s: %s',

@@ -9,7 +9,7 @@ import pytest
 
 from runnerkit import PATH
 
-PATIENT = """
+LONG_TIMEOUTS = """
 from jobrunner.worker.claim import fetcher
 from jobrunner.worker.claim import prefetch
 from jobrunner.worker import runner
@@ -21,14 +21,14 @@ runner.RELEASE_SECONDS *= 10
 
 
 @pytest.fixture
-def patient(tmp_path):
+def long_timeouts(tmp_path):
     """Return the environment of a runner that a pause of a few seconds does not hurry, and that first runs `code`.
 
     An ordinary one then releases its prefetched jobs, or exits without having reported its last outcomes.
     """
 
     def environment(code=""):
-        (tmp_path / "sitecustomize.py").write_text(PATIENT + code)
+        (tmp_path / "sitecustomize.py").write_text(LONG_TIMEOUTS + code)
         return {"PYTHONPATH": os.pathsep.join([str(tmp_path), PATH])}
 
     return environment

@@ -8,17 +8,17 @@ from typing import Any
 import pytest
 
 from runnerkit import eventually
-from sessions import IMPATIENT, OPTIONS, Connection, background, is_blocked, result
+from sessions import NO_WAIT, OPTIONS, Connection, background, is_blocked, result
 
 Step = Callable[[Connection], Any]
 
 
 @pytest.fixture
 def session(dsn: str, connect: Callable[..., Connection]) -> Callable[..., Connection]:
-    """Open a session that waits for locks; session(patient=False) gives up after a second (55P03)."""
+    """Open a session that waits for locks; session(may_wait=False) gives up after a second (55P03)."""
 
-    def open_one(*, patient: bool = True, **options: Any) -> Connection:
-        return connect(**{"dsn": dsn, "options": OPTIONS if patient else IMPATIENT, **options})
+    def open_one(*, may_wait: bool = True, **options: Any) -> Connection:
+        return connect(**{"dsn": dsn, "options": OPTIONS if may_wait else NO_WAIT, **options})
 
     return open_one
 
@@ -52,6 +52,6 @@ def other(session: Callable[..., Connection]) -> Connection:
 
 
 @pytest.fixture
-def impatient(session: Callable[..., Connection]) -> Connection:
+def no_wait(session: Callable[..., Connection]) -> Connection:
     """A session for calls that must skip locked rows: it fails if it has to wait."""
-    return session(patient=False)
+    return session(may_wait=False)

@@ -128,7 +128,7 @@ def test_discard_of_a_job_that_is_being_claimed_is_refused(conn: Connection, ses
 
 
 def test_claim_skips_what_is_being_discarded_stopped_or_replayed(conn: Connection, session: Session) -> None:
-    admin, worker = session(), session(patient=False)
+    admin, worker = session(), session(may_wait=False)
     dead = make_job(conn, "dlq")["id"]
     discarded, stopped = enqueue(conn), enqueue(conn)
     with admin.transaction():
@@ -158,7 +158,7 @@ def cleanup(conn: Connection) -> str:
 
 def test_cleanup_does_not_wait_for_a_concurrent_cleanup(conn: Connection, session: Session) -> None:
     stale_jobs(conn, 3)
-    busy, idle = session(), session(patient=False)
+    busy, idle = session(), session(may_wait=False)
     with busy.transaction():
         busy.execute("select from mdm.aa_job_kind where job_kind = 'cleanup_jobs' for no key update")
         cleanup(idle)
@@ -202,7 +202,7 @@ def runners(conn: Connection) -> dict[str, list[str]]:
 def test_announce_runner_of_two_processes_waits_for_nobody(conn: Connection, session: Session) -> None:
     announce(conn, "expired", [KIND])
     conn.execute("update mdm.aa_job_runner set expires_at = '2000-01-01'")
-    one, two = session(), session(patient=False)
+    one, two = session(), session(may_wait=False)
     with one.transaction():
         announce(one, "one", [KIND])
         announce(two, "two", [KIND])
@@ -252,7 +252,7 @@ def test_announce_runner_of_many_at_once(conn: Connection, session: Session) -> 
 
 def test_recover_by_two_sessions_takes_each_job_once(conn: Connection, session: Session) -> None:
     made = stale_jobs(conn, 40)
-    one, two = session(), session(patient=False)
+    one, two = session(), session(may_wait=False)
     with one.transaction():
         first = call(one, "recover_stale_jobs", limit=30)
         second = call(two, "recover_stale_jobs")

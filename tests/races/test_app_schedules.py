@@ -99,11 +99,11 @@ def test_run_joins_the_one_that_another_transaction_is_starting(conn, overlap, f
 
 
 @pytest.mark.usefixtures("due_without_overlap")
-def test_runner_adds_no_run_to_the_one_that_a_request_is_starting(conn, other, impatient):
+def test_runner_adds_no_run_to_the_one_that_a_request_is_starting(conn, other, no_wait):
     job_id = run_now(other)
-    assert fire(impatient) == 0
+    assert fire(no_wait) == 0
     other.commit()
-    assert fire(impatient) == 0
+    assert fire(no_wait) == 0
     assert rows(conn, "select id from mdm.aa_job") == [{"id": job_id}]
 
 
@@ -131,11 +131,11 @@ def test_run_leaves_the_schedule_by_which_an_operator_has_just_replaced_it(conn,
     assert rows(conn, "select id from mdm.aa_job") == []
 
 
-def test_open_request_holds_up_no_other_schedule(conn, other, impatient):
+def test_open_request_holds_up_no_other_schedule(conn, other, no_wait):
     for name in ("report", "other"):
         schedules.set(conn, name, "@daily", report.new())
     conn.execute("update mdm.aa_job_schedule set next_at = '2026-01-01Z', due_at = '2026-01-01Z'")
     setting("@hourly")(other)
-    assert call(impatient, "run_schedules")[0]["jobs"] == 1
+    assert call(no_wait, "run_schedules")[0]["jobs"] == 1
     other.commit()
-    assert call(impatient, "run_schedules")[0]["jobs"] == 1
+    assert call(no_wait, "run_schedules")[0]["jobs"] == 1

@@ -55,10 +55,10 @@ def test_double_click_retries_once(conn, overlap):
     assert overlap(lambda by: jobs.retry(by, job_id), lambda by: jobs.retry(by, job_id)) is False
 
 
-def test_retry_does_not_wait_for_a_running_job(conn, other, impatient):
+def test_retry_does_not_wait_for_a_running_job(conn, other, no_wait):
     running = make_job(conn, "running")
     finish(other, running)
-    assert jobs.retry(impatient, running["id"]) is False
+    assert jobs.retry(no_wait, running["id"]) is False
 
 
 def test_purge_cancels_a_job_that_starts_while_it_waits(conn, overlap, tenant):

@@ -28,10 +28,10 @@ def leave_only_the_flag(conn, claimed):
     conn.execute("delete from mdm.aa_job_cool_down")
 
 
-def test_longer_cool_down_wins_and_workers_do_not_wait_for_each_other(conn, jobs, other, impatient):
+def test_longer_cool_down_wins_and_workers_do_not_wait_for_each_other(conn, jobs, other, no_wait):
     cool_down(conn, jobs[0])
     cool_down(other, jobs[1], delay=5 * HOUR)
-    cool_down(impatient, jobs[2], delay=HOUR)
+    cool_down(no_wait, jobs[2], delay=HOUR)
     other.commit()
     assert value(conn, HOURS_LEFT) == 5
 
@@ -41,10 +41,10 @@ def test_two_first_cool_downs_of_a_kind_both_count(conn, jobs, overlap):
     assert value(conn, HOURS_LEFT) == 2
 
 
-def test_later_cool_down_does_not_wait_for_a_deployment(conn, jobs, other, impatient):
+def test_later_cool_down_does_not_wait_for_a_deployment(conn, jobs, other, no_wait):
     cool_down(conn, jobs[0])
     make_kind(other, "sync", max_attempts=9)
-    cool_down(impatient, jobs[1], delay=HOUR)
+    cool_down(no_wait, jobs[1], delay=HOUR)
     assert value(conn, HOURS_LEFT) == 1
 
 
@@ -75,11 +75,11 @@ class TestLockKeys:
         make_kind(conn, "sync", max_running_per_lock_key=9, max_rate_per_lock_key="1/h", burst_per_lock_key=2)
         return [enqueue(conn, "sync", lock_key="shop") for _ in range(5)]
 
-    def test_two_claims_cannot_take_the_same_tokens(self, conn, line, other, impatient):
+    def test_two_claims_cannot_take_the_same_tokens(self, conn, line, other, no_wait):
         first = claim(other, "sync")
-        assert claim(impatient, "sync", limit=9) == []
+        assert claim(no_wait, "sync", limit=9) == []
         other.commit()
-        assert ids(first + claim(impatient, "sync", limit=9)) == line[:2]
+        assert ids(first + claim(no_wait, "sync", limit=9)) == line[:2]
 
     def test_refund_waits_for_a_claim_of_its_key(self, conn, line, overlap):
         """Without the key's lock, the refund would replace the balance from before that claim."""
@@ -90,12 +90,12 @@ class TestLockKeys:
         )
         assert len(claim(conn, "sync", limit=9)) == 1
 
-    def test_maintenance_keeps_the_flag_for_a_cool_down_that_is_not_committed(self, conn, line, other, impatient):
+    def test_maintenance_keeps_the_flag_for_a_cool_down_that_is_not_committed(self, conn, line, other, no_wait):
         first, second = claim(conn, "sync", limit=2)
         make_kind(conn, "sync", max_rate_per_lock_key=None)
         leave_only_the_flag(conn, first)
         cool_down_key(other, second, delay=HOUR)
-        drop_old(impatient)
+        drop_old(no_wait)
         other.commit()
-        drop_old(impatient)
+        drop_old(no_wait)
         assert claim(conn, "sync") == []

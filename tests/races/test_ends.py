@@ -84,7 +84,7 @@ PLURAL: list[End] = [finish_many, release_many]
 @pytest.mark.parametrize("end", SINGULAR + PLURAL)
 def test_recover_skips_a_job_whose_end_is_in_progress(conn: Connection, session: Session, end: End) -> None:
     claimed = running(conn)
-    worker, healer = session(), session(patient=False)
+    worker, healer = session(), session(may_wait=False)
     with worker.transaction():
         end(worker, claimed)
         ended = status(worker, claimed["id"])
@@ -219,7 +219,7 @@ def test_finish_after_recovery_is_a_serialization_failure_under_repeatable_read(
 @pytest.mark.parametrize("end", SINGULAR + PLURAL)
 def test_extend_skips_an_end_in_progress_and_calls_it_alive(conn: Connection, session: Session, end: End) -> None:
     claimed = running(conn)
-    worker, heartbeat = session(), session(patient=False)
+    worker, heartbeat = session(), session(may_wait=False)
     with worker.transaction():
         end(worker, claimed)
         assert extend(heartbeat, claimed)
@@ -229,7 +229,7 @@ def test_extend_skips_an_end_in_progress_and_calls_it_alive(conn: Connection, se
 
 def test_extend_beside_a_recovery_in_progress_learns_of_it_after_its_commit(conn: Connection, session: Session) -> None:
     claimed = running(conn)
-    healer, heartbeat = session(), session(patient=False)
+    healer, heartbeat = session(), session(may_wait=False)
     with healer.transaction():
         recover(healer)
         assert extend(heartbeat, claimed)
@@ -238,7 +238,7 @@ def test_extend_beside_a_recovery_in_progress_learns_of_it_after_its_commit(conn
 
 def test_recover_skips_a_heartbeat_in_progress(conn: Connection, session: Session) -> None:
     claimed = running(conn)
-    heartbeat, healer = session(), session(patient=False)
+    heartbeat, healer = session(), session(may_wait=False)
     with heartbeat.transaction():
         assert extend(heartbeat, claimed)
         assert recover(healer) == {}
@@ -265,7 +265,7 @@ def test_check_lease_held_open_stops_recovery_but_neither_heartbeat_nor_finish(
     conn: Connection, session: Session
 ) -> None:
     claimed = running(conn)
-    chunk, heartbeat, healer = session(), session(patient=False), session(patient=False)
+    chunk, heartbeat, healer = session(), session(may_wait=False), session(may_wait=False)
     with chunk.transaction():
         check_lease(chunk, claimed)
         assert recover(healer) == {}
@@ -276,7 +276,7 @@ def test_check_lease_held_open_stops_recovery_but_neither_heartbeat_nor_finish(
 
 def test_check_lease_and_finish_share_a_transaction(conn: Connection, session: Session) -> None:
     claimed = running(conn)
-    chunk, healer = session(), session(patient=False)
+    chunk, healer = session(), session(may_wait=False)
     with chunk.transaction():
         check_lease(chunk, claimed)
         finish(chunk, claimed)
@@ -374,7 +374,7 @@ def test_stop_after_a_job_went_back_takes_the_pending_one(conn: Connection, sess
 
 def test_recover_skips_a_job_that_is_being_stopped(conn: Connection, session: Session) -> None:
     claimed = running(conn)
-    admin, healer = session(), session(patient=False)
+    admin, healer = session(), session(may_wait=False)
     with admin.transaction():
         stop(admin, claimed["id"])
         assert recover(healer) == {}

@@ -33,7 +33,7 @@ def test_each_job_expires_once_or_runs_once(conn, session):
             pass
         return []
 
-    calls = [partial(each, session(patient=False)) for each in (work, work, maintain, maintain)]
+    calls = [partial(each, session(may_wait=False)) for each in (work, work, maintain, maintain)]
     taken = [job_id for batch in results(calls) for job_id in batch]
     assert sorted(taken) == sorted(made[2::4] + made[3::4])
     assert statuses(conn) == {"failed": 200, "running": 200, "pending": 200}
@@ -69,7 +69,7 @@ def test_producers_replace_an_expired_job_once(conn, overlap):
     assert statuses(conn) == {"failed": 1, "pending": 2}, "its successor, and one reaction"
 
 
-def test_producer_does_not_cancel_or_lock_a_job_that_was_claimed_just_in_time(conn, session, other, impatient):
+def test_producer_does_not_cancel_or_lock_a_job_that_was_claimed_just_in_time(conn, session, other, no_wait):
     make_kind(conn, KIND, expires_after="1h")
     job_id = enqueue_once(conn, available_at=value(conn, "select now() - interval '30 minutes'"))
     claiming = session()
@@ -79,7 +79,7 @@ def test_producer_does_not_cancel_or_lock_a_job_that_was_claimed_just_in_time(co
         waiting = background(enqueue_once, other)
         wait_until_blocked(conn, other, waiting)
     assert result(waiting) == job_id
-    finish(impatient, claimed)
+    finish(no_wait, claimed)
     assert statuses(conn) == {"done": 1}
 
 

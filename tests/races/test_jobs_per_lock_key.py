@@ -29,24 +29,24 @@ def kinds(conn):
         make_kind(conn, kind, max_running_per_lock_key=most, max_attempts=1000)
 
 
-def test_open_claim_keeps_the_last_slot_from_a_more_urgent_job(conn, other, impatient):
+def test_open_claim_keeps_the_last_slot_from_a_more_urgent_job(conn, other, no_wait):
     for _ in range(2):
         enqueue(conn, "two", lock_key="k")
     claim_one(conn, "two")
     claim_one(other, "two")
     urgent = enqueue(conn, "two", lock_key="k", priority=1)
-    assert claim(impatient, "two") == []
+    assert claim(no_wait, "two") == []
     other.commit()
-    assert (claim(impatient, "two"), parked(conn)) == ([], [urgent])
+    assert (claim(no_wait, "two"), parked(conn)) == ([], [urgent])
 
 
 @pytest.mark.parametrize("limit", [1, 10])
-def test_two_open_completions_free_two_slots(conn, other, impatient, limit):
+def test_two_open_completions_free_two_slots(conn, other, no_wait, limit):
     """Each sees only its own slot, so both name the same job to wake."""
     jobs = [enqueue(conn, "three", lock_key="k") for _ in range(6)]
     running = claim(conn, "three", limit=10)
     finish(other, running[0])
-    finish(impatient, running[1])
+    finish(no_wait, running[1])
     other.commit()
     assert parked(conn) == jobs[4:]
     conn.execute("delete from mdm.aa_job_wake_up")
@@ -54,11 +54,11 @@ def test_two_open_completions_free_two_slots(conn, other, impatient, limit):
     assert ids(started) == jobs[3:5]
 
 
-def test_job_that_is_parked_while_a_slot_is_freed_gets_it(conn, other, impatient):
+def test_job_that_is_parked_while_a_slot_is_freed_gets_it(conn, other, no_wait):
     jobs = [enqueue(conn, "two", lock_key="k") for _ in range(3)]
     running = claim(conn, "two", limit=2)
     assert claim(other, "two") == []
-    finish(impatient, running[0])
+    finish(no_wait, running[0])
     other.commit()
     assert parked(conn) == jobs[2:]
     assert ids(poll_without_sweep(conn, "two")) == jobs[2:]

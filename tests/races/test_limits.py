@@ -204,7 +204,7 @@ def test_limit_of_a_kind_holds_over_logins_that_see_one_tenant_each(conn: Connec
 def test_two_claims_of_one_lock_key_take_one_job(conn: Connection, session: Session) -> None:
     first, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
     other = enqueue(conn, lock_key="b")
-    one, two = session(), session(patient=False)
+    one, two = session(), session(may_wait=False)
     with one.transaction():
         assert ids(claim(one)) == [first]
         assert ids(claim(two, limit=10)) == [other], "what somebody claims at this moment is left for later"
@@ -216,7 +216,7 @@ def test_two_claims_of_one_lock_key_take_one_job(conn: Connection, session: Sess
 def test_claim_does_not_overtake_a_job_of_its_lock_key_that_somebody_holds(conn: Connection, session: Session) -> None:
     """Another claim has locked the first row, and not yet its key."""
     first, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
-    holder, claimer = session(), session(patient=False)
+    holder, claimer = session(), session(may_wait=False)
     with holder.transaction():
         holder.execute("select from mdm.aa_job where id = %s for update", (first,))
         assert claim(claimer, limit=10) == []
@@ -229,7 +229,7 @@ def test_claim_does_not_overtake_a_job_of_its_lock_key_that_somebody_holds(conn:
 def test_end_does_not_wait_for_a_claim_that_parks_the_next_job(conn, session, how):
     _, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
     running = claim_one(conn)
-    claimer, ender = session(), session(patient=False)
+    claimer, ender = session(), session(may_wait=False)
     with claimer.transaction():
         assert claim(claimer) == []
         ENDS[how](ender, running)
@@ -243,7 +243,7 @@ def test_open_transaction_that_ended_a_job_keeps_only_that_slot(conn, session, h
     make_kind(conn, KIND, **{setting: 10})
     enqueue_many(conn, KIND, 2)
     first, second = claim(conn, limit=2)
-    application, worker = session(), session(patient=False)
+    application, worker = session(), session(may_wait=False)
     with application.transaction():
         ENDS[how](application, first)
         finish(worker, second)
@@ -313,7 +313,7 @@ def test_cancellation_of_a_waiting_job_blocks_no_end_and_leaves_the_next_to_a_cl
     _, second, third = (enqueue(conn, lock_key="a") for _ in range(3))
     running = claim_one(conn)
     assert claim(conn, limit=10) == []
-    operator, worker = session(), session(patient=False)
+    operator, worker = session(), session(may_wait=False)
     with operator.transaction():
         call(operator, "stop_job", job_id=second)
         finish(worker, running)
@@ -325,7 +325,7 @@ def test_end_skips_a_locked_next_job_and_leaves_it_to_a_claim(conn, session):
     _, second = enqueue(conn, lock_key="a"), enqueue(conn, lock_key="a")
     running = claim_one(conn)
     assert claim(conn) == []
-    holder, worker = session(), session(patient=False)
+    holder, worker = session(), session(may_wait=False)
     with holder.transaction():
         holder.execute("select from mdm.aa_job where id = %s for update", (second,))
         finish(worker, running)
@@ -338,7 +338,7 @@ def test_end_does_not_wait_for_a_producer_that_changes_the_next_job(conn: Connec
     second = enqueue(conn, lock_key="a", idempotency_key="k")
     running = claim_one(conn)
     assert claim(conn) == []
-    producer, worker = session(), session(patient=False)
+    producer, worker = session(), session(may_wait=False)
     with producer.transaction():
         enqueue(producer, payload={"n": 2}, idempotency_key="k", on_conflict="update")
         finish(worker, running)
@@ -353,7 +353,7 @@ def test_producer_that_holds_a_job_holds_up_no_other_lock_key(conn: Connection, 
         enqueue(conn, lock_key=f"k{n}", idempotency_key=f"i{n}")
     running = claim(conn, limit=10)
     assert claim(conn, limit=10) == []
-    producer, worker = session(), session(patient=False)
+    producer, worker = session(), session(may_wait=False)
     with producer.transaction():
         enqueue(producer, idempotency_key="i2", on_conflict="update")
         for claimed in running:
@@ -367,7 +367,7 @@ def test_producer_that_holds_a_job_holds_up_no_other_lock_key(conn: Connection, 
 def test_two_claims_share_the_slots_of_a_limit(conn: Connection, session: Session, setting: str) -> None:
     make_kind(conn, KIND, **{setting: 3})
     enqueue_many(conn, KIND, 10)
-    one, two = session(), session(patient=False)
+    one, two = session(), session(may_wait=False)
     with one.transaction():
         assert len(claim(one, limit=2)) == 2
         assert claim(two, limit=10) == []
@@ -377,7 +377,7 @@ def test_two_claims_share_the_slots_of_a_limit(conn: Connection, session: Sessio
 def test_claim_that_is_busy_with_other_kinds_does_not_lock_a_kind_with_max_running(conn, session):
     make_kind(conn, OTHER, max_running=1)
     urgent, capped = enqueue(conn, priority=1), enqueue(conn, OTHER)
-    busy, idle = session(), session(patient=False)
+    busy, idle = session(), session(may_wait=False)
     with busy.transaction():
         assert ids(claim(busy, KIND, OTHER)) == [urgent]
         assert ids(claim(idle, OTHER)) == [capped]

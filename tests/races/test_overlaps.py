@@ -291,7 +291,7 @@ def resolve_later(conn):
 @pytest.mark.parametrize("commits", [(0, 1), (1, 0)], ids=["in-order", "reversed"])
 def test_events_alone_close_every_wait_after_any_two_calls_overlap(conn, session, commits):
     sessions = [session(autocommit=False), session(autocommit=False)]
-    resolver = session(patient=False)
+    resolver = session(may_wait=False)
     for pair in product(workflow_calls(conn), repeat=2):
         found = workflow_calls(conn)
         attempt(found[pair[0]], sessions[0])

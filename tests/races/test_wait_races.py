@@ -92,7 +92,7 @@ def test_superseding_a_child_does_not_wait_for_the_discard_of_its_parent(conn, s
     wait(conn, parent, {**CHILD, "idempotency_key": "base"})
     old = claim_one(conn)
     newer = enqueue(conn, idempotency_key="base", on_conflict="update")
-    admin, worker = session(autocommit=False), session(patient=False)
+    admin, worker = session(autocommit=False), session(may_wait=False)
     call(admin, "discard_job", job_id=parent["id"])
     fail(worker, old, retry_after="0")
     successor = claim_one(worker)

@@ -185,8 +185,8 @@ def jobrunner(dsn: str, *arguments: str, **environ: str) -> Iterator[Command]:
 
 def hurried(dsn: str, *arguments: str) -> AbstractContextManager[Command]:
     """A `jobrunner` process whose clock runs ten times as fast: what it does every 30 seconds it does after three."""
-    patient = make_conninfo(dsn, connect_timeout=100)
-    return jobrunner(patient, *arguments, PYTHONPATH=os.pathsep.join([str(TESTS / "hurry"), PATH]))
+    slow_to_time_out = make_conninfo(dsn, connect_timeout=100)
+    return jobrunner(slow_to_time_out, *arguments, PYTHONPATH=os.pathsep.join([str(TESTS / "hurry"), PATH]))
 
 
 def run(dsn: str, *arguments: str, seconds: float = 120, **environ: str) -> tuple[int, str, str]:

@@ -17,7 +17,7 @@ DEADLINE_SECONDS = 120.0
 # No wait of these tests is longer; whatever hangs is an error of its session.
 OPTIONS = "-c statement_timeout=100s"
 # For calls that must not wait for another session's locks at all.
-IMPATIENT = f"{OPTIONS} -c lock_timeout=1s"
+NO_WAIT = f"{OPTIONS} -c lock_timeout=1s"
 
 
 def background(function: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:

@@ -11,11 +11,11 @@ from jobrunner import Jobs, RateLimited
 jobs = Jobs()
 
 
-def call_provider(t: float = 0, seconds: float = 0, refusal: str = "") -> None:
-    """Record the start. The provider then takes `seconds` to answer, or refuses the "kind", "tenant" or "key"."""
+def call_provider(t: float = 0, seconds: float = 0, throttles: str = "") -> None:
+    """Record the start. The provider then takes `seconds` to answer, or throttles the "kind", "tenant" or "key"."""
     record(t)
-    if refusal:
-        raise RateLimited(3600, per_tenant=refusal == "tenant", per_lock_key=refusal == "key")
+    if throttles:
+        raise RateLimited(3600, per_tenant=throttles == "tenant", per_lock_key=throttles == "key")
     if seconds:
         sleep(seconds)
 

@@ -73,7 +73,7 @@ def _provider(bench: Bench) -> None:
         if len(accepted) < allowed or at - accepted[-allowed] >= 1:
             accepted.append(at)
     what = f"three kinds, a provider that accepts {allowed} in any second"
-    bench.report("limits", f"{what}: refusals in {calls} calls", calls - len(accepted), "calls")
+    bench.report("limits", f"{what}: 429s in {calls} calls", calls - len(accepted), "calls")
     bench.report("limits", what, (calls - 1) / (starts[-1] - starts[0]), "jobs/s", allowed, "the provider's limit")
 
 
@@ -159,27 +159,27 @@ def _lock_key(bench: Bench) -> None:
 
 
 def _last_start(bench: Bench) -> None:
-    """A refusal in the middle of a backlog, when the runners have prefetched jobs."""
+    """A 429 in the middle of a backlog, when the runners have prefetched jobs."""
     for job_seconds, backlog in [(0.2, 2_000), (0, 60_000)][: 1 if bench.quick else None]:
         with _database(bench, shared={}) as (dsn, conn):
             _enqueue(conn, (_job(MEMBERS[number % 3], seconds=job_seconds) for number in range(backlog)))
             with _runners(bench, dsn, FOUR_RUNNERS):
                 _watch(bench, 1, warm_up_seconds=0)
-                _enqueue(conn, [{**_job("a", t=1, refusal="kind"), "priority": 0}], settles=False)
+                _enqueue(conn, [{**_job("a", t=1, throttles="kind"), "priority": 0}], settles=False)
                 wait_until(lambda: number_of(conn, COOL_DOWNS) > 0, 60, "the cool-down")
                 sleep(3)
         if bench.started() > backlog:
             raise SystemExit("bench: the backlog ended before the cool-down began")
-        [refused_at] = [at for t, at in bench.starts() if t]
-        last = max(at for _, at in bench.starts()) - refused_at
-        bench.report("limits", f"jobs of {job_seconds} s: last start after a refusal", last, "s")
+        [throttled_at] = [at for t, at in bench.starts() if t]
+        last = max(at for _, at in bench.starts()) - throttled_at
+        bench.report("limits", f"jobs of {job_seconds} s: last start after a 429", last, "s")
 
 
 def _neighbour(bench: Bench) -> None:
     """A kind without any limit. The other tenant's jobs arrive from the moment when the cool-down begins."""
     backlog, others = (5_000, 20) if bench.quick else (100_000, 200)
     with _database(bench) as (dsn, conn):
-        _enqueue(conn, (_job("a", TENANTS[0], refusal="tenant") for _ in range(backlog)))
+        _enqueue(conn, (_job("a", TENANTS[0], throttles="tenant") for _ in range(backlog)))
         with _runners(bench, dsn, FOUR_RUNNERS):
             wait_until(lambda: number_of(conn, COOL_DOWNS) > 0, 60, "the cool-down")
             for _ in range(others):
@@ -191,13 +191,13 @@ def _neighbour(bench: Bench) -> None:
 
 
 def _key_rates(bench: Bench) -> None:
-    """Four keys of one tenant have backlogs. After a while, the provider refuses the first for an hour."""
+    """Four keys of one tenant have backlogs. After a while, the provider throttles the first for an hour."""
     keys, seconds = 4, 2 if bench.quick else 15
     with _database(bench, RATE_PER_KEY, TEN_PER_KEY) as (dsn, conn):
         _enqueue(conn, (_job(MEMBERS[n % 3], lock_key=f"shop {t}", t=t) for n in range(200) for t in range(keys)))
         with _runners(bench, dsn, FOUR_RUNNERS):
             together_period = _watch(bench, seconds)[:2]
-            _enqueue(conn, [{**_job("a", lock_key="shop 0", t=0, refusal="key"), "priority": 0}], settles=False)
+            _enqueue(conn, [{**_job("a", lock_key="shop 0", t=0, throttles="key"), "priority": 0}], settles=False)
             wait_until(lambda: number_of(conn, COOL_DOWNS) > 0, 60, "the cool-down")
             cooling_period = _watch(bench, seconds, warm_up_seconds=0)[:2]
     starts = [sorted(at for t, at in bench.starts() if t == key) for key in range(keys)]

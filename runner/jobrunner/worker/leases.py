@@ -251,7 +251,7 @@ class Leases:
         self.observer.stopped(lease)
 
     def forget(self, leases: Iterable[Lease]) -> None:
-        """Drop jobs whose end the database has accepted or refused."""
+        """Drop jobs whose end the database has accepted or rejected."""
         with self._lock:
             self._held.difference_update(leases)
 

@@ -17,7 +17,7 @@ from jobrunner.db.queries.process import RateLimit
 from jobrunner.execution.outcome import GAVE_WAY
 from jobrunner.job import ClaimedRow
 
-HORIZON_SECONDS: Final = 900.0  # a refused job is postponed by at most this
+HORIZON_SECONDS: Final = 900.0  # a job that gets no token is postponed by at most this
 JITTER: Final = 0.1  # of the time of one token; of the horizon, where all meet
 SOON_SECONDS: Final = 1.0  # the short queue is so long,
 SOON_JOBS: Final = 20  # or has so many jobs
@@ -69,7 +69,7 @@ class Bucket:
             self.deducted = (min(since, taken_at), now)
 
     def postpone(self, now: float, drawn: float) -> float:
-        """Say in how many seconds a refused job has to come back."""
+        """Say in how many seconds a job that got no token has to come back."""
         # a rate of 0, or next to it, must not divide
         step = 1 / self.rps if self.rps * HORIZON_SECONDS > 1 else HORIZON_SECONDS
         horizon = now + HORIZON_SECONDS

@@ -178,8 +178,8 @@ def note_late_error(row: ClaimedRow, outcome: Outcome) -> None:
     job_event(logging.ERROR, "error_after_finish", row, **fields)
 
 
-def note_refused(lease: Lease, error: Exception) -> None:
-    """Log, once for each run, that the database refused its outcome."""
+def note_rejected(lease: Lease, error: Exception) -> None:
+    """Log, once for each run, that the database rejected its outcome."""
     if not lease.rejection_logged:
         lease.rejection_logged = True
         cause = server_error(error)

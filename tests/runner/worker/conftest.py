@@ -39,7 +39,7 @@ def frequent_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def patient_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_shutdown_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a stopping runner wait for the database to store its holds and releases."""
     hold = Announcer.hold_stuck_jobs
     monkeypatch.setattr(Announcer, "hold_stuck_jobs", lambda self, _: hold(self, TIMEOUT_SECONDS))

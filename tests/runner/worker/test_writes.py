@@ -36,7 +36,7 @@ def table(conn):
 def one_group(monkeypatch):
     """Put the first `count` jobs into one transaction, in the order of their IDs, however slow the machine is."""
 
-    def gather(count, *, patient=True):
+    def gather(count, *, long_timeout=True):
         submit = committer.Committer.submit
         held = []
         lock = threading.Lock()
@@ -54,7 +54,7 @@ def one_group(monkeypatch):
 
         monkeypatch.setattr(committer.Committer, "submit", submit_together)
         monkeypatch.setattr(committer, "sleep", lambda seconds: complete.wait())
-        if patient:
+        if long_timeout:
             monkeypatch.setattr(committer, "QUICK_TIMEOUT_SECONDS", 600)
             monkeypatch.setattr(committer, "SLOW_SECONDS", 600)
 
@@ -319,7 +319,7 @@ def test_blocked_statements_hold_up_no_other_job(conn, dsn, one_group, blocked):
         if job.id in ids[3 : 3 + blocked]:
             ctx.write("select pg_advisory_xact_lock_shared(7)")
 
-    one_group(16, patient=False)
+    one_group(16, long_timeout=False)
     conn.execute("select pg_advisory_lock(7)")
     with serving(dsn, {KIND: counting(runs, handler)}, concurrency=16):
         try:
@@ -484,7 +484,7 @@ def test_locked_job_row_holds_up_no_other_job(conn, dsn, one_group):
             if job.id == ids[1]:
                 other.execute("select from mdm.aa_job where id = %s for update", [job.id])
 
-        one_group(6, patient=False)
+        one_group(6, long_timeout=False)
         with serving(dsn, {KIND: handler}, concurrency=6):
             eventually(lambda: statuses(conn) == {"done": 5, "running": 1})
             other.rollback()
@@ -510,7 +510,7 @@ def test_deadlock_repeats_statements_but_no_handler(conn, dsn):
 
 @pytest.mark.parametrize("with_connection", [False, True])
 @pytest.mark.parametrize("end", ["timeout", "cancellation", "shutdown"])
-def test_endless_statement_is_stopped(conn, dsn, patient_shutdown, end, with_connection):
+def test_endless_statement_is_stopped(conn, dsn, long_shutdown_timeouts, end, with_connection):
     def handler(job, ctx):
         if with_connection:
             ctx.connection()

@@ -27,7 +27,7 @@ from factories.jobs import (
     violations,
 )
 from runnerkit import eventually
-from sessions import IMPATIENT
+from sessions import NO_WAIT
 
 Connect = Callable[..., Connection]
 
@@ -88,7 +88,7 @@ def test_purge_waits_for_no_row_of_another_tenant(conn: Connection, connect: Con
         holder.execute(
             sql.SQL("select from mdm.{} where tenant_id = %s for share").format(sql.Identifier(name)), [other]
         )
-    call(connect(role="mdm_admin", options=IMPATIENT), function, tenant_id=tenant, reason="contract ended")
+    call(connect(role="mdm_admin", options=NO_WAIT), function, tenant_id=tenant, reason="contract ended")
     assert occurrences(conn, "first-secret") == 0
 
 

@@ -146,7 +146,7 @@ def test_delay_doubles_up_to_its_cap_and_the_warning_names_the_job(conn, connect
         let_another_through(conn)
         cool_down(conn, claim_one(conn, "sync"), reason="too large")
     assert job(conn, job_id)["releases"] == 11
-    assert any("refused 11 times in a row" in row["detail"] for row in call(conn, "explain_job", job_id=job_id))
+    assert any("throttled 11 times in a row" in row["detail"] for row in call(conn, "explain_job", job_id=job_id))
 
     victim = enqueue(conn, "sync")
     conn.execute("update mdm.aa_job set releases = 99 where id = %s", [victim])

@@ -17,7 +17,7 @@ def fill_limit(conn, setting="max_running", size=1, tenant=None):
     """Start a job of `a`, which is returned, and leave backlogs of all three kinds."""
     share_limit(conn, "provider", "a", "b", **{setting: size})
     make_kind(conn, "p")
-    call(conn, "announce_runner", runner_id="rival", kinds=["a"])
+    call(conn, "announce_runner", runner_id="competitor", kinds=["a"])
     call(conn, "announce_runner", runner_id="busy", kinds=["b", "p"])
     for kind in "aaabb" + "p" * 9:
         enqueue(conn, kind, tenant_id=tenant, priority=1 if kind == "b" else None)
@@ -118,10 +118,10 @@ def test_limit_does_not_wait_for_a_busy_worker_whose_member_keeps_its_position(c
 
 
 @pytest.mark.parametrize("setting", SLOTS)
-@pytest.mark.parametrize("case", ["serves all", "may stop", "rival paused", "cool-down"])
+@pytest.mark.parametrize("case", ["serves all", "may stop", "competitor paused", "cool-down"])
 def test_no_worker_is_kept_in_vain(conn, setting, case):
     running = fill_limit(conn, setting)
-    if case == "rival paused":
+    if case == "competitor paused":
         call(conn, "pause_kind", job_kind="a")
     elif case == "cool-down":
         cool_down(conn, running, delay="1 hour", per_tenant=setting != "max_running")

@@ -27,15 +27,15 @@ from planner.plans import buffers
 from sessions import wait_until_blocked
 
 OTHER = "index_sync"
-CROWD = "crowd"
+BACKLOG = "backlog"
 REQUESTS = "select count(*) from mdm.aa_job_wake_up"
 
 
 @pytest.fixture(autouse=True)
-def _crowd(conn):
+def _backlog(conn):
     """Leave other keys waiting. The tests pause the sweep, so their number makes no difference."""
-    make_kind(conn, CROWD)
-    hold_keys(conn, CROWD, 20)
+    make_kind(conn, BACKLOG)
+    hold_keys(conn, BACKLOG, 20)
 
 
 @pytest.fixture(params=["key", "strict key", "tenant"])
@@ -50,7 +50,7 @@ def limit(request, conn, tenant):
 
 def serve_requests(conn):
     """Let a worker of other kinds poll, so that only later changes have requests."""
-    assert poll_without_sweep(conn, CROWD) == []
+    assert poll_without_sweep(conn, BACKLOG) == []
     assert value(conn, REQUESTS) == 0
 
 

@@ -41,19 +41,19 @@ def test_later_parent_of_the_key_gets_the_final_result_despite_retention(conn, c
     assert call(conn, "get_job", job_id=chain[0]) == []
 
 
-@pytest.mark.parametrize("rival", ["stop", "join"])
-def test_call_that_meets_the_successor_as_it_continues_reaches_the_next(conn, connect, chain, rival):
+@pytest.mark.parametrize("action", ["stop", "join"])
+def test_call_that_meets_the_successor_as_it_continues_reaches_the_next(conn, connect, chain, action):
     worker, other, parent = connect(), connect(), start_parent(conn)
     claimed = claim_one(conn, "later")
     with worker.transaction():
         third_id = continue_job(worker, claimed)
-        if rival == "stop":
+        if action == "stop":
             meeting = background(call, other, "stop_job", job_id=chain[0])
         else:
             meeting = background(wait, other, parent, SHARED)
         eventually(lambda: is_blocked(conn, other.info.backend_pid))
     meeting.result()
-    if rival == "stop":
+    if action == "stop":
         assert status(conn, third_id) == "failed"
     else:
         assert value(conn, "select child_id from mdm.aa_job_wait_item") == third_id

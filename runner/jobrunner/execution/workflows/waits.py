@@ -53,7 +53,7 @@ class Wait:
                 raise ValueError(f'until must be "all", "first" or "failure", got {until!r}')
             items = [_item(each, until) for each in given]
             if until == "first":
-                _check_rivals(items if is_list else [], timeout)
+                _check_items_of_first(items if is_list else [], timeout)
             return cls(check_name(name, "wait"), items, interval_text("timeout", timeout), is_list, until, returns)
         except (TypeError, ValueError) as error:
             without_retry(error)
@@ -115,7 +115,7 @@ def sort_of(item: Item) -> str:
     return f"job {item['job_kind']}" if "job_kind" in item else "sleep" if is_sleep(item) else "signal"
 
 
-def _check_rivals(items: list[Item], timeout: object) -> None:
+def _check_items_of_first(items: list[Item], timeout: object) -> None:
     times = sum(map(is_sleep, items))
     if not items:
         raise ValueError('until="first" needs a list with at least one job, signal or time')

@@ -30,10 +30,10 @@ from jobrunner.execution.outcome import Outcome, failed, outcome_of, released, w
 from jobrunner.execution.workflows.waits import BAD_WAIT_SQLSTATES
 from jobrunner.execution.writes import Writes
 from jobrunner.logs import event, job_event
-from jobrunner.worker.commit.completer import Completer, completion_refused, without_unreadable_steps
+from jobrunner.worker.commit.completer import Completer, completion_rejected, without_unreadable_steps
 from jobrunner.worker.commit.transaction import Cause, CommitFailure, Committed, commit
 from jobrunner.worker.leases import Lease
-from jobrunner.worker.reporter import note_refused
+from jobrunner.worker.reporter import note_rejected
 from jobrunner.worker.runtime import Runtime
 
 THREADS: Final = 8  # each has a connection
@@ -95,7 +95,7 @@ class LoneCommits:
         return max(0, self._count - THREADS)
 
     def submit(self, job: Uncommitted) -> None:
-        retry = CompletionRetry(partial(note_refused, job.lease), self._runtime.stopping, holds_transaction=False)
+        retry = CompletionRetry(partial(note_rejected, job.lease), self._runtime.stopping, holds_transaction=False)
         with self._changed:
             if self._unused and self._count >= THREADS - len(self._unused):
                 self._start_thread()
@@ -233,8 +233,8 @@ class LoneCommits:
             return None
         if failure.cause is Cause.STATEMENT:
             return self._end(pending, write_failed(error))
-        if failure.cause is Cause.REFUSED:
-            return self._refused(session, pending, error)
+        if failure.cause is Cause.REJECTED:
+            return self._rejected(session, pending, error)
         if self._runtime.stopped.is_set():
             return 0.0  # and is released then
         limit_seconds = self._limit_seconds(job)
@@ -254,8 +254,8 @@ class LoneCommits:
             return PAUSE_SECONDS
         return self._end(pending, write_failed(error))
 
-    def _refused(self, session: Session, pending: PendingCommit, error: psycopg.Error) -> float | None:
-        """Deal with a refused completion as the completer does."""
+    def _rejected(self, session: Session, pending: PendingCommit, error: psycopg.Error) -> float | None:
+        """Deal with a rejected completion as the completer does."""
         job = pending.job
         storable = without_unreadable_steps(session, job.lease, job.outcome, error)
         if storable is not None:
@@ -265,7 +265,7 @@ class LoneCommits:
             return self._end(pending, _wait_refused(job.outcome, error))
         pending.retry.record(error)
         if pending.retry.is_exhausted:
-            return self._end(pending, completion_refused(error))
+            return self._end(pending, completion_rejected(error))
         return PAUSE_SECONDS
 
     def _end(self, pending: PendingCommit, outcome: Outcome) -> float | None:

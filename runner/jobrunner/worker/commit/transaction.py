@@ -39,7 +39,7 @@ class Cause(Enum):
     INTERRUPTED = auto()  # by a cancellation, a timeout, a lost connection or another transient error
     READ_ONLY = auto()  # as is the whole server, after a failover
     LEASE_LOST = auto()
-    REFUSED = auto()  # the completion, for example by a trigger on the audit log
+    REJECTED = auto()  # the completion, for example by a trigger on the audit log
     UNKNOWN = auto()  # the answer to the commit is lost
 
 
@@ -89,7 +89,7 @@ def commit(
         lock_seconds: How long the completion may wait for a lock.
         must_cancel: Cancels the recorded statements. Nothing later is cancelled: a commit may wait for a standby.
         may_finish: Asked between the recorded statements and the completion.
-        retry: Repeats a refused completion within the transaction, for writes that cannot be sent again.
+        retry: Repeats a rejected completion within the transaction, for writes that cannot be sent again.
     """
     result = _write(session, writes, must_cancel) if writes else Committed(0.0)
     if isinstance(result, Committed):
@@ -132,7 +132,7 @@ def _finish(
     failure = _send(session, opening, completion)
     while (
         failure is not None
-        and failure.cause is Cause.REFUSED
+        and failure.cause is Cause.REJECTED
         and session.status is not TransactionStatus.IDLE
         and retry is not None
         and retry.pause_after(failure.error)
@@ -170,7 +170,7 @@ def _send(session: Session, opening: Sequence[str], completion: Call[None]) -> C
         return CommitFailure(_cause(error, Cause.STATEMENT), error)
     if position > len(opening) and (error.sqlstate or "").startswith(UNCERTAIN):
         return CommitFailure(Cause.UNKNOWN, error)
-    return CommitFailure(Cause.LEASE_LOST if error.sqlstate == LEASE_LOST else _cause(error, Cause.REFUSED), error)
+    return CommitFailure(Cause.LEASE_LOST if error.sqlstate == LEASE_LOST else _cause(error, Cause.REJECTED), error)
 
 
 def _cause(error: psycopg.Error, otherwise: Cause) -> Cause:
