@@ -16,7 +16,18 @@ from runnerkit import TESTS, jobrunner
 from servers.cluster import ROOT, missing
 
 # Add the commit of each release.
-RELEASED = ("eaaf3d2", "3e81e3e", "a14d0eb", "50ead8cd", "e3536eee", "aebfde96", "a222ef1b", "ef2b805b", "8135685f")
+RELEASED = (
+    "eaaf3d2",
+    "3e81e3e",
+    "a14d0eb",
+    "50ead8cd",
+    "e3536eee",
+    "aebfde96",
+    "a222ef1b",
+    "ef2b805b",
+    "8135685f",
+    "9ab43d71",
+)
 # Schema version 1: the next release extended some of its functions, and its runners refuse later schemas.
 FIRST = RELEASED[0]
 # 0.5.0: the first release that prints its SQL, and whose copies can be adopted.
