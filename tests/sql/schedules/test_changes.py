@@ -37,12 +37,15 @@ def new_years(first):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-@pytest.mark.parametrize("timing", [{"cron": "0 0 1 1 *", "timezone": "Asia/Tokyo"}, {"cron": "52000w"}])
+@pytest.mark.parametrize("timing", [{"timezone": "Asia/Tokyo"}, {"cron": "52000w"}])
 def test_change_keeps_the_due_run(conn, change, timing):
-    declare(conn, cron="@yearly")
-    fall_behind(conn, "2020-01-01Z")
-    CHANGES[change](conn, **timing)
-    assert run_times(conn) == new_years(2020)[-1:]
+    # Once a year, at the start of the current month. So the next run is far away in every zone.
+    due = datetime.now(UTC).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
+    yearly = {"cron": f"0 0 1 {due.month} *"}
+    declare(conn, **yearly)
+    fall_behind(conn, due.replace(year=2020))
+    CHANGES[change](conn, **yearly | timing)
+    assert run_times(conn) == [due]
     assert value(conn, "select next_at = mdm.next_time(cron, timezone) from mdm.v_job_schedule")
 
 
