@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace
@@ -19,8 +18,10 @@ from psycopg.errors import ConnectionTimeout, Diagnostic, QueryCanceled
 
 from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.logs import event
+from jobrunner.util.libpq_settings import configured
 
-# A DSN may override these. A dead server is noticed after about 30 s, a connection that does not open after 5 s.
+# A dead server is noticed after about 30 s, a connection that does not open after 5 s. The DSN, a service file and
+# PGCONNECT_TIMEOUT override these.
 DEFAULTS: Final[dict[str, str | int]] = {
     "connect_timeout": 5,
     "keepalives_idle": 15,
@@ -142,9 +143,10 @@ def connect(target: Target, name: str, *, lock_seconds: float = 0, **overrides: 
     psycopg.OperationalError.
     """
     given = {key: value for key, value in conninfo_to_dict(target.dsn).items() if value is not None}
-    params: dict[str, Any] = {**DEFAULTS, "application_name": f"jobrunner {name}", **given, **overrides}
+    users = configured(target.dsn, [*DEFAULTS, "options"])
+    params: dict[str, Any] = {**DEFAULTS, "application_name": f"jobrunner {name}", **users, **given, **overrides}
     if not target.pooler:
-        options = given.get("options") or os.environ.get("PGOPTIONS", "")  # libpq ignores PGOPTIONS beside ours
+        options = users.get("options", "")  # libpq would replace them with ours, instead of merging the two
         limit = f"-c lock_timeout={lock_seconds * 1000:.0f}" if lock_seconds else ""
         params["options"] = f"{options} {ISOLATION} {limit}".strip()
     params["client_encoding"] = "utf8"

@@ -85,6 +85,32 @@ def test_session_settings_of_the_dsn_win(dsn: str, opened: Open) -> None:
     assert session.connection().info.parameter_status("application_name") == "mine"
 
 
+def test_session_prefers_pgconnect_timeout_to_its_default(dsn, opened, monkeypatch):
+    monkeypatch.setenv("PGCONNECT_TIMEOUT", "60")
+    for where, expected in [(dsn, b"60"), (f"{dsn}&connect_timeout=3", b"3")]:
+        used = {option.keyword: option.val for option in opened(where).connection().pgconn.info}
+        assert used[b"connect_timeout"] == expected
+
+
+@pytest.mark.parametrize("named_by", ["dsn", "PGSERVICE"])
+def test_session_takes_settings_and_options_from_a_service_file(dsn, opened, monkeypatch, tmp_path, named_by):
+    options = "-c search_path=shop,public -c default_transaction_isolation=serializable"
+    (tmp_path / "services").write_text(f"[shop]\nconnect_timeout=60\nkeepalives_idle=99\noptions={options}\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    if named_by == "PGSERVICE":
+        monkeypatch.setenv("PGSERVICE", "shop")
+    session = opened(f"{dsn}&service=shop" if named_by == "dsn" else dsn)
+    used = {option.keyword: option.val for option in session.connection().pgconn.info}
+    assert (used[b"connect_timeout"], used[b"keepalives_idle"], used[b"keepalives_count"]) == (b"60", b"99", b"3")
+    assert session.run(ask("show search_path")) == "shop,public"
+    assert session.run(ask("show default_transaction_isolation")) == "read committed"
+
+
+def test_session_reports_an_unknown_service(dsn, opened):
+    with pytest.raises(psycopg.OperationalError, match='service "absent" not found'):
+        opened(f"{dsn}&service=absent").connection()
+
+
 def test_pooled_session_prepares_no_statements(opened: Open) -> None:
     session = opened(pooler=True)
     for _ in range(8):

@@ -14,16 +14,16 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from jobrunner.errors import NOT_ALLOWED, UsageError
 from jobrunner.kinds.environ import number, required
 from jobrunner.kinds.index.db import limit_session, lock_index_builds, run_watched, unlock_index_builds
+from jobrunner.util.libpq_settings import configured
 
 DSN: Final = "JOBRUNNER_DDL_DSN"
 GRANT: Final = "a login that was granted mdm_indexer (grant mdm_indexer to <login>;), on a direct connection"
 
 # A URL whose password ends too early: the rest of it would stand in an error of the job.
 CUT_PASSWORD: Final = re.compile(r"\w+://[^?]*[@/][^?]*@")
-# What the DSN may overrule. A dead server is noticed after about 30 s; a build may otherwise be silent for hours.
+# A dead server is noticed after about 30 s; a build may otherwise be silent for hours. The DSN, a service file and
+# PGCONNECT_TIMEOUT override these.
 CONNECTION: Final[dict[str, str | int]] = {
-    "application_name": "jobrunner ddl",
-    "client_encoding": "utf8",
     "connect_timeout": 5,
     "keepalives_idle": 15,
     "keepalives_interval": 5,
@@ -57,9 +57,8 @@ class DdlSettings:
             remedy = "use postgresql://user@host/database or 'host=... dbname=...'"
             raise UsageError(f"{DSN} is not a connection string: {remedy}") from None
         if CUT_PASSWORD.match(dsn):
-            raise UsageError(
-                f"{DSN} has more than one @, or one after a /: in a password, write %40 for @ and %2F for /"
-            )
+            escapes = "in a user name or password, write %40 for @ and %2F for /"
+            raise UsageError(f"{DSN} has more than one @, or one after a /: {escapes}")
         return cls(
             dsn,
             number(environ, "JOBRUNNER_DDL_LOCK_TIMEOUT_SECONDS", LOCK_TIMEOUT_SECONDS),
@@ -117,7 +116,8 @@ class DdlSession:
 @contextmanager
 def ddl_session(settings: DdlSettings) -> Iterator[DdlSession]:
     """Open a DDL connection for the time of a with block, and release its lock at the end."""
-    where = make_conninfo("", **(CONNECTION | conninfo_to_dict(settings.dsn)))
+    defaults = {"application_name": "jobrunner ddl", "client_encoding": "utf8", **CONNECTION}
+    where = make_conninfo("", **(defaults | configured(settings.dsn, CONNECTION) | conninfo_to_dict(settings.dsn)))
     with psycopg.connect(where, autocommit=True) as conn:
         limit_session(
             conn,

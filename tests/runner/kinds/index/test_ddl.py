@@ -45,6 +45,12 @@ def test_settings_refuse_limits_that_are_not_above_zero(name: str) -> None:
         DdlSettings.from_environ({"JOBRUNNER_DDL_DSN": "dbname=x", f"JOBRUNNER_DDL_{name}_SECONDS": "-1"})
 
 
+def test_session_prefers_pgconnect_timeout_to_its_default(dsn, monkeypatch):
+    monkeypatch.setenv("PGCONNECT_TIMEOUT", "60")
+    with ddl_session(DdlSettings(dsn)) as session:
+        assert {option.keyword: option.val for option in session._conn.pgconn.info}[b"connect_timeout"] == b"60"
+
+
 def test_session_has_its_own_isolation_and_keepalives_and_releases_its_lock(conn: Connection, dsn: str) -> None:
     options = r"-c default_transaction_isolation=serializable"
     where = make_conninfo(dsn, options=options, connect_timeout=7)
