@@ -40,6 +40,7 @@ def render() -> str:
     parts = [
         "# Python API",
         "Import these names from `jobrunner`, unless their section names another module. "
+        "`ConnectError`, `SchemaError` and `UsageError` are in `jobrunner.errors`. "
         "For an introduction, see [enqueueing](../write-jobs/enqueueing.md).",
     ]
     check_listed(package, " ".join(GROUPS.values()))

@@ -20,6 +20,7 @@ CUT_PASSWORD: Final = re.compile(r"[\w+]+://[^?]*[@/][^?]*@")
 URL: Final = re.compile(
     r"postgres(?:ql)?(?P<driver>\+\w+)?://(?P<address>(?:[^@/]*@)?[^?]*)\??(?P<query>.*)", re.DOTALL
 )
+UNREACHABLE: Final = ("08", "53", "57P")  # SQLSTATEs of a server that is stopping, starting or full
 # The variables that name a database. libpq reads the others (PGPASSWORD, PGSSLMODE ...) by itself.
 PG_VARIABLES: Final = {
     "PGSERVICE": "service",
@@ -54,9 +55,8 @@ def checked_dsn(dsn: str, source: str) -> str:
     if not dsn:
         raise UsageError(f"{source} is empty: {remedy}")
     if CUT_PASSWORD.match(dsn):
-        raise UsageError(
-            f"{source} has more than one @, or one after a /: in a password, write %40 for @ and %2F for /"
-        )
+        escapes = "in a user name or password, write %40 for @ and %2F for /"
+        raise UsageError(f"{source} has more than one @, or one after a /: {escapes}")
     try:
         dsn = _translated(dsn, source)
         conninfo_to_dict(dsn)
@@ -77,6 +77,11 @@ def _translated(dsn: str, source: str) -> str:
     address = conninfo_to_dict(f"postgresql://{url['address']}")
     query = parse_qs(url["query"].rstrip("&"), strict_parsing=True, errors="strict")
     return url_dsn(address, query, source, may_have_driver_options=bool(url["driver"]))
+
+
+def is_unreachable(error: psycopg.Error) -> bool:
+    """Return whether the connection has failed or was refused, rather than a statement."""
+    return error.sqlstate is None or error.sqlstate.startswith(UNREACHABLE)
 
 
 def connect_error(error: psycopg.Error) -> ConnectError:

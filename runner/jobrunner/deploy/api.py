@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from typing import Any
 
 try:
@@ -19,7 +19,7 @@ except ModuleNotFoundError as missing:
 from jobrunner import schema
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
-from jobrunner.db.dsn import checked_dsn, connect_error, resolve_dsn
+from jobrunner.db.dsn import checked_dsn, connect_error, is_unreachable, resolve_dsn
 from jobrunner.db.parameters import url_dsn
 from jobrunner.db.session import Session
 from jobrunner.deploy.django_setup import is_set_up, with_fresh_connections
@@ -78,8 +78,15 @@ async def running(
 ) -> AsyncIterator[None]:
     """Prepare the handlers as the command does, and run them on the caller's event loop."""
     with fields_in_messages():
-        handlers = await asyncio.to_thread(_prepare, dsn, handlers, known)
-        async with embedded.running(dsn, handlers, concurrency=concurrency, grace=grace_seconds):
+        async with AsyncExitStack() as stack:
+            try:  # only the start: the errors of the application's own block stay as they are
+                handlers = await asyncio.to_thread(_prepare, dsn, handlers, known)
+                runner = embedded.running(dsn, handlers, concurrency=concurrency, grace=grace_seconds)
+                await stack.enter_async_context(runner)
+            except psycopg.Error as error:
+                if is_unreachable(error):
+                    raise connect_error(error) from error
+                raise
             yield
 
 
