@@ -9,7 +9,8 @@ from uuid import uuid4
 
 import pytest
 
-from factories.jobs import Connection, call, refused, rows
+from factories.dashboard import bind
+from factories.jobs import Connection, call, make_tenant, refused, rows, value
 
 
 def announce(conn: Connection, runner_id: str | None = "r1", kinds: Any = ("reindex",), **parameters: Any) -> None:
@@ -84,6 +85,22 @@ def test_announced_runner_tells_since_when_no_worker_is_free(conn: Connection) -
     assert runners(conn)[0]["busy_since"] == first["seen_at"] < runners(conn)[0]["seen_at"]
     announce(conn, free=2, stuck=0)
     assert runners(conn)[0]["busy_since"] is None
+
+
+def test_bound_login_counts_only_the_runners_that_serve_its_tenants(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
+    ours, theirs = make_tenant(conn), make_tenant(conn)
+    bind(conn, "test_mdm_monitor", ours)
+    bound = connect(role="mdm_monitor")
+    counts = "select array[mdm.count_runners(), mdm.count_runners('reindex')]"
+    announce(conn, "theirs", tenant_ids=[theirs])
+    assert value(bound, counts) == [0, 0]
+    announce(conn, "shared", tenant_ids=[ours, theirs])
+    announce(conn, "for all")
+    announce(conn, "other kind", kinds=["index_sync"], tenant_ids=[ours])
+    assert value(bound, counts) == [3, 2]
+    assert value(conn, counts) == [4, 3]
 
 
 def test_expired_runner_comes_back(conn: Connection) -> None:
