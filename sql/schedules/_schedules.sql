@@ -166,6 +166,7 @@ comment on function mdm._lock_schedule(text, uuid) is
 
 -- Stores the new settings of a locked schedule. If the expression changes, runs that are already due under the old
 -- expression stay due, at their old times: every such run if the setting missed is "all", and otherwise the latest.
+-- That run takes a later time if the new expression has one that has passed too.
 create or replace function mdm._change_schedule(p_old mdm.aa_job_schedule, p_new mdm.aa_job_schedule)
 returns timestamptz
 language plpgsql

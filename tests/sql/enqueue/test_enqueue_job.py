@@ -296,7 +296,7 @@ def test_null_keys_are_all_different(conn: Connection) -> None:
 
 
 def test_update_takes_payload_priority_time_and_context(conn: Connection) -> None:
-    due = datetime(2040, 1, 1, tzinfo=UTC)
+    due = datetime(2100, 1, 1, tzinfo=UTC)
     job_id = enqueue(conn, payload={"a": 1}, idempotency_key="k", max_attempts=2)
     again = enqueue(
         conn,
@@ -315,7 +315,7 @@ def test_update_takes_payload_priority_time_and_context(conn: Connection) -> Non
 
 
 def test_update_with_nulls_keeps_what_the_row_has(conn: Connection) -> None:
-    due = datetime(2040, 1, 1, tzinfo=UTC)
+    due = datetime(2100, 1, 1, tzinfo=UTC)
     job_id = enqueue(
         conn,
         payload={"a": 1},
@@ -334,7 +334,7 @@ def test_update_keeps_the_time_of_a_retry(conn: Connection) -> None:
     claimed = make_job(conn, "running", idempotency_key="k")
     fail(conn, claimed)
     retry_at = job(conn, claimed["id"])["available_at"]
-    enqueue(conn, payload={"b": 2}, idempotency_key="k", on_conflict="update", available_at="2040-01-01 00:00+00")
+    enqueue(conn, payload={"b": 2}, idempotency_key="k", on_conflict="update", available_at="2100-01-01 00:00+00")
     row = job(conn, claimed["id"])
     assert (row["payload"], row["available_at"], row["attempts"]) == ({"b": 2}, retry_at, 1)
 
@@ -342,8 +342,8 @@ def test_update_keeps_the_time_of_a_retry(conn: Connection) -> None:
 def test_update_takes_the_time_of_a_released_job(conn: Connection) -> None:
     claimed = make_job(conn, "running", idempotency_key="k")
     release(conn, claimed)
-    enqueue(conn, idempotency_key="k", on_conflict="update", available_at="2040-01-01 00:00+00")
-    assert job(conn, claimed["id"])["available_at"] == datetime(2040, 1, 1, tzinfo=UTC)
+    enqueue(conn, idempotency_key="k", on_conflict="update", available_at="2100-01-01 00:00+00")
+    assert job(conn, claimed["id"])["available_at"] == datetime(2100, 1, 1, tzinfo=UTC)
 
 
 def test_update_leaves_an_attempt_whatever_the_new_limit(conn: Connection) -> None:

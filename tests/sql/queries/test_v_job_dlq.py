@@ -40,7 +40,7 @@ def test_v_job_dlq_hides_what_the_kind_lists(conn: Connection) -> None:
 
 def test_v_job_dlq_shows_the_newest_first(conn: Connection) -> None:
     made = [make_job(conn, "dlq")["id"] for _ in range(4)]
-    conn.execute("update mdm.aa_job set completed_at = '2030-01-01' where id = %s", (made[1],))
+    conn.execute("update mdm.aa_job set completed_at = now() + '1 day' where id = %s", (made[1],))
     conn.execute("update mdm.aa_job set completed_at = '2020-01-01' where id = any(%s)", ([made[2], made[3]],))
     assert ids(dlq(conn)) == [made[1], made[0], made[3], made[2]]
 
