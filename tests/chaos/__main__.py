@@ -23,6 +23,7 @@ from chaos import (
     workflows,
     zombies,
 )
+from chaos.swarm import chapter as swarm
 from chaos.world import world
 from devkit.leftovers import begin_run
 
@@ -42,6 +43,7 @@ CHAPTERS = {
     "supervisor": supervisor.run,
     "crashes": crashes.run,
     "storm": storm.run,
+    "swarm": swarm.run,
 }
 
 
@@ -49,10 +51,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="bin/chaos", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="fewer rounds of each case")
     parser.add_argument("chapter", nargs="*", choices=[*CHAPTERS, []], help="default: all")
+    swarm.add_options(parser)
     options = parser.parse_args()
     begin_run()
     began = monotonic()
-    with world(options.quick) as here:
+    with world(options) as here:
         for name in options.chapter or CHAPTERS:
             from_here = monotonic()
             print(f"\n== {name}", flush=True)

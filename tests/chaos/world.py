@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 import tempfile
+from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -43,10 +44,14 @@ TABLE: Final = """
 class World:
     """One run of the fault tests."""
 
-    quick: bool
+    options: Namespace  # the command line
     server: Server
     marks: Path  # where handlers tell where they are
     faults: list[str] = field(default_factory=list)
+
+    @property
+    def quick(self) -> bool:
+        return bool(self.options.quick)
 
     def fault(self, text: str) -> None:
         """Note that a promise was broken."""
@@ -69,14 +74,14 @@ class World:
 
 
 @contextmanager
-def world(quick: bool) -> Iterator[World]:
+def world(options: Namespace) -> Iterator[World]:
     """A fresh server with the schema and the table of effects."""
     sys.path.insert(0, str(ROOT / "runner"))
     with running_server(**OPTIONS) as server, tempfile.TemporaryDirectory(prefix="chaos-") as marks:
         schema.migrate(server.dsn())
         with psycopg.connect(server.dsn(), autocommit=True) as conn:
             conn.execute(TABLE)
-        yield World(quick, server, Path(marks))
+        yield World(options, server, Path(marks))
 
 
 def register(conn: Connection, *kinds: str, **settings: Any) -> None:
