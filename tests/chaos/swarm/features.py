@@ -12,9 +12,9 @@ SIGNALS: Final = ("approved", "paid")
 LIMITS: Final[dict[str, list[Any]]] = {
     "max_running": [1, 2, 3],
     "max_running_per_tenant": [1, 1, 2],
-    "max_rate": ["10/s", "20/s"],
-    "max_rate_per_tenant": ["5/s", "10/s"],
-    "max_rate_per_lock_key": ["4/s", "8/s"],
+    "max_rate": ["6/s", "15/s"],
+    "max_rate_per_tenant": ["4/s", "8/s"],
+    "max_rate_per_lock_key": ["2/s", "4/s"],
 }
 SETTINGS: Final[dict[str, list[Any]]] = {
     **LIMITS,
