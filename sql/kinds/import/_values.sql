@@ -31,10 +31,6 @@ parallel safe
 as $$
 declare
   c_number constant text := '^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,3})?$';
-  c_true constant text := E'^(true|t|yes|y|on|1([.,]00?)?|x|wahr|ja|j|vrai|oui|verdadero|verdadeiro|vero|sim|waar'
-    '|s[i\\u00cc\\u00cd\\u00ec\\u00ed])$';
-  c_false constant text := E'^(false|f|no|n|off|0([.,]00?)?|falsch|nein|faux|non|falso|nee|onwaar'
-    '|n[a\\u00c3\\u00e3]o)$';
   v_text text := p_value #>> '{}';
 begin
   if jsonb_typeof(p_value) in ('null', 'array', 'object') then
@@ -46,8 +42,7 @@ begin
     when p_data_type = 'text' then to_jsonb(p_value #>> '{}')
     when p_data_type = 'number' and length(v_text) <= 1000 and v_text ~ c_number
       then to_jsonb(trim_scale(v_text::numeric))
-    when p_data_type = 'boolean' and lower(v_text) ~ c_true then 'true'
-    when p_data_type = 'boolean' and lower(v_text) ~ c_false then 'false'
+    when p_data_type = 'boolean' then coalesce(to_jsonb(mdm._read_boolean(v_text)), p_value)
     when p_data_type = 'date' and v_text ~ '^[0-9-]{10}([T ]00:00(:00([.]0+)?)?Z?)?$' then to_jsonb(left(v_text, 10))
     when p_data_type = 'timestamp' and jsonb_typeof(p_value) = 'string' then to_jsonb(v_text)
     else p_value

@@ -24,6 +24,7 @@
 \ir ../import/_purge_import_rows.sql
 
 -- [import]
+\ir ../import/_booleans.sql
 \ir ../import/_values.sql
 \ir ../import/_keys.sql
 \ir ../import/_order.sql

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice, zip_longest
 from typing import Any, Final
@@ -22,7 +22,12 @@ from jobrunner.kinds.bulk_import.values import Spelling, spell_number, spelling_
 BATCH_ROWS: Final = 200
 NUMERIC_TYPES: Final = ("number", "boolean")
 NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
+# Shopify's exports write '4006381333931, so that a spreadsheet keeps the digits.
+MARKED_DIGITS: Final = re.compile(r"'[0-9][0-9 ./-]*")
 TOTAL: Final = re.compile(r"((grand |sub)?totals?|totale|totaal|sum|summe|gesamt(summe|ergebnis)?):?", re.IGNORECASE)
+
+Check = Callable[[str, Sequence[int], Sequence[Any]], str | None]  # gets a column's name, lines and cells
+Warnings = dict[tuple[int, Check], str]  # by the column's position and the check
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +121,7 @@ class Reader:
         header = self.table.header
         unknown = [at for at, name in enumerate(header) if name and at not in self.layout.assigned]
         strays: Counter[int] = Counter()
-        warnings: dict[int, str] = {}
+        warnings: Warnings = {}
         is_tidy = not self._nulls
         last_key = ""
         rejected = 0
@@ -153,17 +158,21 @@ class Reader:
         if not self.rows:
             self.notes.append("the file has a header, but no rows")
 
-    def _observe(self, batch: Batch, warnings: dict[int, str]) -> None:
-        """Learn the formats of numbers and dates, and add at most one warning for each text column."""
+    def _observe(self, batch: Batch, warnings: Warnings) -> None:
+        """Learn the formats of numbers and dates, and add each check's first warning for the key and text columns."""
         for position, column_format in self._formats.items():
             column_format.observe(batch.lines, batch.columns[position])
+        checks: list[tuple[int, Check]] = [(self.layout.key, _marked_digits)]
         for position, attribute in self.layout.attributes.items():
             if position in self._spellings:
                 self._spellings[position].observe(batch.lines, self._values(batch, position))
-            elif attribute.data_type == "text" and position not in warnings:
-                warning = _suspicious_text(self.table.header[position], batch.lines, batch.columns[position])
+            elif attribute.data_type == "text":
+                checks += [(position, _suspicious_text), (position, _marked_digits)]
+        for position, check in checks:
+            if (position, check) not in warnings:
+                warning = check(self.table.header[position], batch.lines, batch.columns[position])
                 if warning:
-                    warnings[position] = warning
+                    warnings[position, check] = warning
 
     def _certain_rejects(self, batch: Batch) -> dict[int, str]:
         """Return the reason for each line that the job will reject, as far as that needs no database."""
@@ -251,4 +260,17 @@ def _suspicious_text(column: str, lines: Sequence[int], cells: Sequence[Any]) ->
             )
         if type(cell) is str and ROUNDED.match(cell):
             return f"column {column!r}, line {line}: {cell} is stored as text, but may be a number that lost its digits"
+    return None
+
+
+def _marked_digits(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:
+    """Point out the first number behind an apostrophe. Removing it would change the keys of earlier imports."""
+    if "'" not in "".join(map(str, cells)):
+        return None
+    for line, cell in zip(lines, cells, strict=True):
+        if type(cell) is str and MARKED_DIGITS.fullmatch(cell):
+            return (
+                f"column {column!r}, line {line}: {cell} is stored with its apostrophe, so it will not match "
+                f"{cell[1:]}; if the apostrophe only marks the digits as text, remove it from the file"
+            )
     return None

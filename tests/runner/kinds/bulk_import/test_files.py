@@ -129,3 +129,20 @@ def test_import_file_joins_the_transaction_and_needs_no_trigger(
     assert value(caller, "select count(*) from mdm.aa_job") == 2
     caller.rollback()
     assert nothing_is_stored(conn)
+
+
+def test_apostrophe_before_digits_stays_in_the_key(conn, tenant):
+    imported(conn, b"code,name\n'007,Bond\n")
+    assert list(entities(conn, tenant)) == ["'007"]
+
+
+def test_booleans_may_be_in_any_main_language_of_excel(conn, tenant):
+    words = {
+        True: "是 Да ИСТИНА ІСТИНА はい 예 PRAWDA DOĞRU Kyllä ΑΛΗΘΕΣ Ναι SANT IGAZ ÁNO SÍ نعم TRUE 1,00",
+        False: "否 Нет ЛОЖЬ Ні いいえ 아니요 FAŁSZ YANLIŞ Hayır EPÄTOSI ΨΕΥΔΕΣ Όχι Nej NÃO NEIN ไม่ใช่ OFF 0.0",
+    }
+    expected = {word: truth for truth, text in words.items() for word in text.split()}
+    rows = "".join(f"{word};x;{word}\n" for word in [*expected, "может", "2"])
+    errors = imported(conn, f"code;name;capital\n{rows}".encode())
+    assert {key: each["capital"] for key, each in entities(conn, tenant).items()} == expected
+    assert all("capital" in error for error in errors[-2:])
