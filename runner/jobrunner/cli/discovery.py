@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import logging
 import os
 import shlex
 import sys
 from collections.abc import Container, Iterable, Mapping, Sequence
+from functools import partial
 from importlib.metadata import entry_points
 from importlib.util import find_spec
 from pathlib import Path
@@ -24,18 +26,20 @@ from jobrunner.kinds import HANDLERS
 from jobrunner.platforms import require_unix
 
 GROUP: Final = "jobrunner.handlers"
+CLASH_REMEDY: Final = "unless this override is intended, rename one function, or use Jobs(prefix=...)"
 
 
 def load_handlers(modules: Iterable[str]) -> dict[str, Handler]:
     """Return all handlers by kind. The option --handlers overrides entry points, which override the built-in ones.
 
+    Of two modules or two entry points with the same kind, the later one wins, with a warning.
     Raises UsageError when a module cannot be imported or has no usable handlers.
     """
     found: dict[str, Handler] = {}
     with logs.kept():
         for point in entry_points(group=GROUP):
             source = f"entry point {point.name} of group {GROUP}"
-            found |= _handlers_of(_loaded(source, point.load), point.name, source)
+            _merge(found, _handlers_of(_loaded(source, point.load), point.name, source))
         found |= _load_modules(list(modules))
     if django_setup.is_set_up():
         found = {kind: django_setup.with_fresh_connections(each) for kind, each in found.items()}
@@ -62,8 +66,29 @@ def _load_modules(names: Sequence[str]) -> dict[str, Handler]:
     found: dict[str, Handler] = {}
     for name, module in modules.items():
         source = f"--handlers {name}"
-        found |= _loaded(source, module.handlers) if name == django_setup.APP else _handlers_of(module, name, source)
+        is_django = name == django_setup.APP
+        _merge(found, _loaded(source, module.handlers) if is_django else _handlers_of(module, name, source))
     return found
+
+
+def _merge(found: dict[str, Handler], later: Mapping[str, Handler]) -> None:
+    """Add the handlers of a source of the same rank. The later one wins, which may be intended, or a clash of names."""
+    for kind in sorted(found.keys() & later.keys()):
+        ignored, runs = _function_of(found[kind]), _function_of(later[kind])
+        if ignored != runs:
+            names = {"runs": _name_of(runs), "ignored": _name_of(ignored)}
+            logs.event(logging.WARNING, "handler_replaced", job_kind=kind, **names, remedy=CLASH_REMEDY)
+    found |= later
+
+
+def _function_of(handler: Handler) -> object:
+    """Return the application's own function. A `Jobs` makes a new wrapper for it each time it is read."""
+    return getattr(handler, "_function", handler)
+
+
+def _name_of(function: object) -> str:
+    named = function.func if isinstance(function, partial) else function
+    return f"{named.__module__}.{getattr(named, '__qualname__', type(named).__qualname__)}"
 
 
 def _import(name: str) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Sequence
 from typing import Annotated
@@ -9,6 +10,7 @@ from typing import Annotated
 import typer
 from psycopg.errors import InsufficientPrivilege
 
+from jobrunner import logs
 from jobrunner.cli.common import AsJson, Dsn, Modules, names
 from jobrunner.cli.discovery import handlers_here, load_handlers
 from jobrunner.cli.output import show, show_json
@@ -36,6 +38,7 @@ def kinds(
     """List the job kinds with their handlers and settings."""
     if overwrite and not register:
         raise UsageError("--overwrite has no effect on its own: add --register")
+    logs.setup("text", logging.WARNING)
     known = load_handlers(names(handlers, "--handlers"))
     if register:
         with open_session(dsn, "mdm_admin") as session:

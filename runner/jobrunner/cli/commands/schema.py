@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import logging
 import os
 import sys
 import textwrap
@@ -11,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from jobrunner import schema
+from jobrunner import logs, schema
 from jobrunner.cli.actions import confirmed
 from jobrunner.cli.commands.kinds import show_registered
 from jobrunner.cli.common import AsJson, Dsn, names
@@ -113,6 +114,7 @@ def _print_utf8(text: str) -> None:
 
 
 def _declared_in(modules: list[str]) -> dict[str, Handler]:
+    logs.setup("text", logging.WARNING)
     handlers = load_handlers(modules)
     if not any(traits_of(handler).kind_settings is not None for handler in handlers.values()):
         raise UsageError("there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`")
