@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
 from typing import Any, Final, Generic, NoReturn, TypeVar
 from uuid import UUID
 
@@ -18,6 +19,7 @@ from jobrunner.execution.outcome import (
     outcome_of,
     released,
 )
+from jobrunner.execution.shared_secrets import SharedSecrets
 from jobrunner.execution.unfinished import errors_in, raise_if_unfinished
 from jobrunner.job import Bulk, Context, Job, traits_of
 from jobrunner.logs import event
@@ -59,6 +61,7 @@ class BulkCall:
         self.results: dict[int, object] = {}
         self.retry_on: Errors | None = None
         self._context = context
+        self._secrets: SharedSecrets | None = None
         self._dropped: Outcome | None = None  # that of every job, if the results cannot be matched to them
         self._failed_while_aborted: set[int] = set()
         self._items: dict[int, tuple[object, Job]] = {}  # by id(); keeping the item keeps its id() unique
@@ -89,6 +92,8 @@ class BulkCall:
         return self._context.connection()
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
+        if self._secrets is not None and isinstance(note, str):
+            note = self._secrets.remove_from(note)
         self._context.progress(done, total, note)
 
     @property
@@ -132,6 +137,15 @@ class BulkCall:
     def add(self, item: object, job: Job) -> None:
         """Note which job an item stands for."""
         self._items[id(item)] = (item, job)
+
+    def hide(self, keys: Collection[str], documents: Iterable[str | None]) -> None:
+        """Keep the values under these keys of the jobs' payloads and contexts out of all texts that the call stores."""
+        if keys and len(self.jobs) > 1:
+            self._secrets = SharedSecrets(keys, documents)
+
+    def with_secrets(self, outcome: Outcome) -> Outcome:
+        """Prepare the outcome of a job for storing. Even an error of its own may quote a request for all jobs."""
+        return outcome if self._secrets is None else replace(outcome, secrets=self._secrets)
 
     def returned(self, items: Sequence[object], results: object) -> None:
         """Take what the handler has returned. `items` is its list, which it may have sorted.

@@ -26,3 +26,9 @@ def test_job_kind_settings_of_registered_kinds(conn: Connection) -> None:
 @pytest.mark.parametrize("kinds", [[], None, ["nope"], [None]])
 def test_job_kind_settings_of_nothing(conn: Connection, kinds: Any) -> None:
     assert call(conn, "job_kind_settings", kinds=kinds) == []
+
+
+def test_redacted_keys_of_registered_kinds(conn):
+    conn.execute("""select mdm.set_job_kind('push', '{"redact": ["token"]}'), mdm.set_job_kind('plain')""")
+    for kinds, expected in [(["push", "plain", "nope"], {"push": ["token"], "plain": []}), (None, {})]:
+        assert conn.execute("select mdm.get_redacted_keys(%s) as keys", [kinds]).fetchone()[0] == expected

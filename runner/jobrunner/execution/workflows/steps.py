@@ -202,7 +202,7 @@ def final_steps(
 
 def outcome_steps(progress: str | None, outcome: Outcome) -> dict[str, str]:
     """Return the JSON texts that are saved with an outcome."""
-    steps = final_steps(progress, outcome.result, outcome.traceback, outcome.committed_writes)
+    steps = final_steps(progress, outcome.result, outcome.stored_traceback, outcome.committed_writes)
     return steps | {"jobrunner.needs_repair": "true"} if outcome.needs_repair else steps
 
 

@@ -14,12 +14,13 @@ from typing import Final
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from jobrunner.db.queries.process import Kinds, job_kind_settings, rate_limits, sign_off
+from jobrunner.db.queries.process import Kinds, get_redacted_keys, job_kind_settings, rate_limits, sign_off
 from jobrunner.db.queries.supervisor import revoked_leases
 from jobrunner.db.queries.worker import extend_jobs, lease_states, save_step
 from jobrunner.db.reconnect import OutageTracker
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
+from jobrunner.execution.bulk import bulk_of
 from jobrunner.launcher import reworded
 from jobrunner.logs import event
 from jobrunner.worker.background.announcer import Announcer
@@ -179,6 +180,8 @@ class Heartbeat(Service):
         kinds = self._config.kinds
         began = monotonic()
         self._kinds.update((each.job_kind, each) for each in session.run(job_kind_settings(kinds=kinds)))
+        if bulk_kinds := [kind for kind, handler in self._config.handlers.items() if bulk_of(handler)]:
+            self._kinds.redacted_keys = session.run(get_redacted_keys(kinds=bulk_kinds))
         problems = self._limits.configure(session.run(rate_limits(kinds=kinds)))
         self._refreshed_at = began
         for kind in sorted(set(kinds) - self._kinds.keys() - self._unregistered):

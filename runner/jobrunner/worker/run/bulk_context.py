@@ -13,7 +13,7 @@ from jobrunner.errors import LeaseLost, PermanentError
 from jobrunner.execution.attempt import Transaction
 from jobrunner.execution.bulk import NO_COMMIT, BulkCall
 from jobrunner.execution.outcome import Outcome, Verdict, released, write_failed
-from jobrunner.job import Job
+from jobrunner.job import Job, traits_of
 from jobrunner.worker.commit.completer import Batch
 from jobrunner.worker.commit.transaction import Cause
 from jobrunner.worker.leases import BulkLease, Lease, keys
@@ -46,15 +46,25 @@ class BulkJobContext(JobContext):
     def load_jobs(self, call: BulkCall, session: Session | None = None) -> Job:
         """Add the jobs to the call, and return the first. One whose payload cannot be read fails by itself."""
         self.raise_if_cancelled()
+        documents: list[str | None] = []
         for lease in self._jobs:
             row = lease.row
             try:
-                call.jobs.append(Job.from_row(self._with_payload(row, session) if row.payload is None else row))
+                row = self._with_payload(row, session) if row.payload is None else row
+                call.jobs.append(Job.from_row(row))
+                documents += (row.payload, row.context)
             except (PermanentError, LeaseLost) as error:
                 call.errors[row.id] = error
         if not call.jobs:
             raise call.errors[self._jobs[0].row.id]
+        call.hide(self._redacted_keys(), documents)
         return call.jobs[0]
+
+    def _redacted_keys(self) -> list[str]:
+        """Add the keys in the code to those in the database, where the kind may have been registered a moment ago."""
+        kind = self._lease.row.job_kind
+        declared = traits_of(self._runtime.config.handlers[kind]).kind_settings or {}
+        return [*self._runtime.kinds.redacted_keys.get(kind, ()), *(declared.get("redact") or ())]
 
     async def load_jobs_async(self, call: BulkCall) -> Job:
         if all(lease.row.payload is not None for lease in self._jobs):

@@ -46,7 +46,7 @@ class BulkExecutor:
                 load = partial(context.load_jobs, call)
                 outcome = contextvars.copy_context().run(run_handler, handler, load, call, wait_for)
                 record(outcome)
-            self._complete(lease, bisection, partial(context.end, call, outcome))
+            self._complete(lease, bisection, call, partial(context.end, call, outcome))
 
     async def run_async(self, lease: BulkLease, session: Session) -> None:
         """Run an async handler in the current task."""
@@ -63,9 +63,9 @@ class BulkExecutor:
                 self._completer.release_unstarted(lease.members, outcome.text)
             end = partial(context.end, call, outcome)
             if context.may_block:
-                await event_loop.in_thread(self._complete, lease, bisection, end)
+                await event_loop.in_thread(self._complete, lease, bisection, call, end)
             else:
-                self._complete(lease, bisection, end)
+                self._complete(lease, bisection, call, end)
 
     def _begin(self, lease: BulkLease, bisection: Bisection[Lease], session: Session) -> BulkJobContext | None:
         """Start the next call, if there is one."""
@@ -82,7 +82,9 @@ class BulkExecutor:
     def _span(self, lease: BulkLease) -> AbstractContextManager[Callable[[Outcome], None]]:
         return call_span(lease, lease.jobs) if self._tracing else nullcontext(lambda outcome: None)
 
-    def _complete(self, lease: BulkLease, bisection: Bisection[Lease], end: Callable[[], BulkResult]) -> None:
+    def _complete(
+        self, lease: BulkLease, bisection: Bisection[Lease], call: BulkCall, end: Callable[[], BulkResult]
+    ) -> None:
         """Commit the call, and end its jobs or plan their next call. The timeout applies until the commit is over."""
         self._reporter.meter.ran(lease.row.job_kind, monotonic() - lease.started_at)
         jobs = lease.jobs
@@ -101,7 +103,7 @@ class BulkExecutor:
         elif result.others:
             bisection.succeeded()
             ended += result.others.items()
-        self._end(ended)
+        self._end(call, ended)
         self._leases.unstart(jobs)
 
     def _after_failure(
@@ -115,14 +117,14 @@ class BulkExecutor:
             job_event(logging.INFO, "call_split", jobs[0].row, jobs=called, error=failure.text)
         return ended
 
-    def _end(self, ended: Sequence[tuple[Lease, Outcome]]) -> None:
+    def _end(self, call: BulkCall, ended: Sequence[tuple[Lease, Outcome]]) -> None:
         """Hand outcomes to the completer. A revoked job is reported by the thread that revoked it."""
         ours = set(self._leases.end_all([job for job, _ in ended]))
         for job, outcome in ended:
             if job in ours:
-                is_failed = outcome.verdict is Verdict.FAILED
-                row = job.row
-                self._completer.end(job, outcome.in_attempt(row.attempts, row.max_attempts) if is_failed else outcome)
+                if outcome.verdict is not Verdict.DONE:
+                    outcome = call.with_secrets(outcome.in_attempt(job.row.attempts, job.row.max_attempts))
+                self._completer.end(job, outcome)
 
 
 def _begin_bisection(lease: BulkLease) -> Bisection[Lease]:
