@@ -27,12 +27,14 @@ T = TypeVar("T")
 STDIN: Final = 0
 IS_UNIX: Final = sys.platform != "win32"
 CAN_SIGNAL_THREADS: Final = IS_UNIX
+CAN_WATCH_READERS: Final = sys.platform == "linux"  # the poll() of macOS does not work with terminals
 REUSE_ADDRESS: Final = IS_UNIX  # on Windows, SO_REUSEADDR would let a second server take a port that is in use
 # The longest that the main thread may wait for a lock, queue or future. On Windows, Ctrl-C does not end such a wait.
 SIGNAL_CHECK_SECONDS: Final = None if IS_UNIX else 0.2
 
 if sys.platform == "win32":
     # These cannot be sent here, but a revocation may name them. The numbers are those of Linux.
+    SIGHUP: Final = 1
     SIGKILL: Final = 9
     SIGUSR1: Final = 10
     SIGUSR2: Final = 12
@@ -43,6 +45,7 @@ else:
     import resource
     import termios
 
+    SIGHUP: Final = signal.SIGHUP
     SIGKILL: Final = signal.SIGKILL
     SIGUSR1: Final = signal.SIGUSR1
     SIGUSR2: Final = signal.SIGUSR2
@@ -76,6 +79,19 @@ def wait_for_sockets(seconds: float, read: Collection[int] = (), write: Collecti
         for each in write:
             poll.register(each, select.POLLOUT | (select.POLLIN if each in read else 0))
         return {each: events != select.POLLOUT for each, events in poll.poll(1000 * seconds)}
+
+
+def wait_for_hangups(outputs: Collection[int], seconds: float | None, interrupt: int | None = None) -> set[int]:
+    """Wait until an output has lost its reader, or `interrupt` has input. Returns those descriptors."""
+    if sys.platform == "win32":
+        raise _refusal("watching an output")
+    else:
+        poll = select.poll()
+        for each in outputs:
+            poll.register(each, 0)  # errors and hangups are always reported
+        if interrupt is not None:
+            poll.register(interrupt, select.POLLIN)
+        return {each for each, _ in poll.poll(None if seconds is None else 1000 * seconds)}
 
 
 def unix_socket() -> socket.socket:

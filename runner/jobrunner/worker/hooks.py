@@ -25,7 +25,7 @@ from typing import Final
 from jobrunner.errors import JobrunnerError, StuckError
 from jobrunner.lifespan import GetLoop, Hook, HookEnded
 from jobrunner.logs import event
-from jobrunner.platforms import ALARM, signal_main_thread
+from jobrunner.platforms import ALARM, IS_UNIX, SIGHUP, signal_main_thread
 
 SLOW_SECONDS: Final = 5.0  # a hook that takes longer to open or close is named in the log
 CLOSE_SECONDS: Final = 10.0  # for each hook
@@ -154,11 +154,14 @@ def _exiting_if_deaf(hook: Hook) -> Iterator[Callable[[], None]]:
         return
     is_signalled = False
     ignored = count()
+    stopping: set[int] = {signal.SIGTERM, signal.SIGINT}
+    if IS_UNIX and signal.getsignal(SIGHUP) is signal.getsignal(signal.SIGTERM):  # otherwise it is the application's
+        stopping.add(SIGHUP)
 
     def check() -> None:
         nonlocal is_signalled
         with suppress(BlockingIOError):
-            if {signal.SIGTERM, signal.SIGINT} & set(reader.recv(4096)):
+            if stopping & set(reader.recv(4096)):
                 is_signalled = True
         if is_signalled:
             _exit_if_deaf(hook, "open", next(ignored))

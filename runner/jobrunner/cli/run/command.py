@@ -119,7 +119,7 @@ def run(
         ),
     ] = False,
 ) -> None:
-    """Run the jobs in the database with their handlers. SIGTERM or SIGINT stops the runner cleanly."""
+    """Run the jobs in the database with their handlers. SIGTERM, SIGINT or SIGHUP stops the runner cleanly."""
     if context.invoked_subcommand is not None:
         _refuse_options_before(context.invoked_subcommand, context)
         return

@@ -1,4 +1,4 @@
-"""How the process ends: the first SIGTERM or SIGINT starts the grace period, and the second ends it."""
+"""How the process ends: SIGTERM, SIGINT or SIGHUP starts the grace period, and a second SIGTERM or SIGINT ends it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, NoReturn
 
-from jobrunner.platforms import SIGUSR2, after_fork
+from jobrunner.platforms import IS_UNIX, SIGHUP, SIGUSR2, after_fork
 
 RELOADING: Final = "MDM_JOBS_RELOADING"  # set by --reload for its runner
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
@@ -20,27 +20,54 @@ FORWARDED: Final = SIGUSR2  # how --reload passes one of them on to its child
 EXIT_SECONDS: Final = 10.0  # for atexit hooks
 
 
+class _StopHandler:
+    """Turns signals into requests to stop."""
+
+    def __init__(self, ask: Callable[[], None], note: Callable[[int], None] | None = None) -> None:
+        self._ask = ask
+        self._note = note
+        self._received: Counter[bool] = Counter()
+        self._requests = 0
+
+    def __call__(self, number: int, frame: object) -> None:
+        # Ctrl-C reaches the child of --reload twice, from the terminal and from its parent. That is one request.
+        # SIGHUP is not counted: a closing terminal sends it twice, and systemd may send it together with SIGTERM.
+        forwarded = number == FORWARDED
+        if number != SIGHUP:
+            self._received[forwarded] += 1
+        while self._requests < max([1, *self._received.values()]):
+            self._requests += 1
+            if self._note:
+                self._note(signal.SIGTERM if forwarded else number)
+            self._ask()
+
+
+def stop_signals() -> tuple[int, ...]:
+    """Return the signals that stop a runner. SIGHUP is one, unless nohup ignores it or the application handles it."""
+    if not IS_UNIX:
+        return SIGNALS
+    handler = signal.getsignal(SIGHUP)
+    return (*SIGNALS, SIGHUP) if handler == signal.SIG_DFL or isinstance(handler, _StopHandler) else SIGNALS
+
+
+def stop_on_signal(ask: Callable[[], None], note: Callable[[int], None] | None = None) -> dict[int, Any]:
+    """Call `ask` for each request to stop, and `note` with its signal. Returns the handlers that this replaces."""
+    handle = _StopHandler(ask, note)
+    return {each: signal.signal(each, handle) for each in stop_signals()}
+
+
 @contextmanager
 def on_stop_signal(ask: Callable[[], None], note: Callable[[int], None] | None = None) -> Iterator[None]:
-    """Call `ask` for each SIGTERM or SIGINT during a with block, and `note` with it. Use it in the main thread."""
-    received: Counter[bool] = Counter()
-
-    def handle(number: int, frame: object) -> None:
-        # Ctrl-C reaches the child of --reload twice, from the terminal and from its parent. That is one request.
-        forwarded = number == FORWARDED
-        received[forwarded] += 1
-        if received[forwarded] > received[not forwarded]:
-            if note:
-                note(signal.SIGTERM if forwarded else number)
-            ask()
-
-    before: dict[int, Any] = {each: signal.signal(each, handle) for each in SIGNALS}
+    """Like `stop_on_signal`, during a with block. Use it in the main thread."""
+    before = stop_on_signal(ask, note)
     if RELOADING in os.environ:
         # Afterwards, a late copy must not interrupt the application's atexit hooks.
-        before[FORWARDED] = signal.signal(FORWARDED, handle) or signal.SIG_IGN
+        before[FORWARDED] = signal.signal(FORWARDED, signal.getsignal(signal.SIGTERM)) or signal.SIG_IGN
     try:
         yield
     finally:
+        if SIGHUP not in stop_signals():  # the application has taken it over meanwhile, as in a lifespan hook
+            before.pop(SIGHUP, None)
         for each, handler in before.items():
             signal.signal(each, handler)
 
@@ -54,7 +81,7 @@ def die_of_sigterm_as_pid_1() -> None:
 
 def reset_in_children() -> None:
     """Let a child that a handler forks die of a signal as any process does."""
-    after_fork(lambda: [signal.signal(each, signal.SIG_DFL) for each in SIGNALS])
+    after_fork(lambda: [signal.signal(each, signal.SIG_DFL) for each in stop_signals()])
 
 
 def exit_process(code: int) -> NoReturn:

@@ -18,7 +18,7 @@ from jobrunner.cli.run.caps import read_caps
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_process
 from jobrunner.cli.run.reload import follow_parent, run_reloading
 from jobrunner.cli.run.signals import die_of_sigterm_as_pid_1
-from jobrunner.cli.run.stdout import line_buffered_stdout
+from jobrunner.cli.run.stdout import managed_output
 from jobrunner.cli.run.supervise import supervise
 from jobrunner.db.dsn import checked_dsn, resolve_dsn
 from jobrunner.errors import JobrunnerError, UsageError
@@ -96,7 +96,7 @@ def start(
     dsns: dict[str | None, str] = dict(read_databases(database, dsn).items())
     if dsns:  # they may come from the environment
         require_unix("--database")
-    with line_buffered_stdout(), logs.guarded():
+    with managed_output(), logs.guarded():
         if dsns or processes or max_jobs or max_memory:
             dead = supervise(options, dsns or {None: resolve_dsn(dsn, os.environ)}, processes or 1, export)
         else:

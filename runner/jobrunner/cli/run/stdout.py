@@ -1,19 +1,38 @@
-"""Sends what handlers print to a file or pipe line by line. Python does so only for a terminal."""
+"""Looks after what handlers print: it goes out line by line, and is discarded while nobody reads it."""
 
 from __future__ import annotations
 
+import errno
 import io
+import logging
+import os
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from typing import Any, Final
+
+from jobrunner.logs import event
+from jobrunner.platforms import CAN_WATCH_READERS, wait_for_hangups
+
+STREAMS: Final = {1: "stdout", 2: "stderr"}
+NO_READER: Final = (errno.EPIPE, errno.ECONNRESET, errno.EIO)  # of a pipe, a socket and a terminal
+NEW_READER_SECONDS: Final = 1.0  # how often to look whether a named pipe has a reader again
 
 
 @contextmanager
-def line_buffered_stdout() -> Iterator[None]:
-    """Flush stdout at the end of each line during a with block.
+def managed_output() -> Iterator[None]:
+    """Manage stdout and stderr during a with block. An application may go on after Django's `call_command`."""
+    with _failed_writes_dropped(), _readers_watched(), _line_buffered_stdout():
+        yield
+
+
+@contextmanager
+def _line_buffered_stdout() -> Iterator[None]:
+    """Flush stdout at the end of each line. Python does so only for a terminal.
 
     Unbuffered output would mix the lines of several processes, since `print` writes its text and newline separately.
-    The buffering is restored for an application that goes on after Django's `call_command`.
     """
     streams = (sys.stdout, sys.__stdout__)  # the application may have put a wrapper around the original
     buffered = [each for each in streams if isinstance(each, io.TextIOWrapper) and not each.line_buffering]
@@ -28,3 +47,67 @@ def _set_line_buffering(streams: list[io.TextIOWrapper], *, enabled: bool) -> No
     for stream in streams:
         with suppress(ValueError, OSError):  # the stream is closed or detached, or its reader has gone
             stream.reconfigure(line_buffering=enabled)
+
+
+@contextmanager
+def _failed_writes_dropped() -> Iterator[None]:
+    """Keep `print` from raising when the reader has gone. It may come before `_readers_watched` has noticed."""
+    with ExitStack() as stack:
+        for stream in (sys.__stdout__, sys.__stderr__):
+            buffer = getattr(stream, "buffer", None)
+            file = getattr(buffer, "raw", buffer)  # PYTHONUNBUFFERED leaves out the buffer
+            if isinstance(file, io.FileIO) and "write" not in vars(file):
+                vars(file)["write"] = partial(_write_or_drop, file.write)
+                stack.callback(vars(file).pop, "write")
+        yield
+
+
+def _write_or_drop(write: Callable[[Any], int], data: Any) -> int:
+    try:
+        return write(data)
+    except OSError as error:
+        if error.errno not in NO_READER:
+            raise
+        return memoryview(data).nbytes
+
+
+@contextmanager
+def _readers_watched() -> Iterator[None]:
+    """Point a stream without a reader at /dev/null. Programs that handlers start would otherwise die of SIGPIPE."""
+    if not CAN_WATCH_READERS:
+        yield
+        return
+    stop, stopper = os.pipe()
+    thread = threading.Thread(target=_watch, args=[stop], name="output", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        os.write(stopper, b".")  # closing it would not do: a forked child may have a copy
+        thread.join()
+        os.close(stop)
+        os.close(stopper)
+
+
+def _watch(stop: int) -> None:
+    watched = {each for each in STREAMS if _is_inherited(each)}
+    originals: dict[int, int] = {}  # copies of the streams that now lead to /dev/null
+    with suppress(OSError):  # the application has closed a stream
+        while stop not in (ended := wait_for_hangups(watched, NEW_READER_SECONDS if originals else None, stop)):
+            for each in ended:
+                originals[each] = os.dup(each)
+                with open(os.devnull, "wb") as null:
+                    os.dup2(null.fileno(), each)
+            for each in ended:
+                event(logging.WARNING, "output_discarded", stream=STREAMS[each], reason="its reader has ended")
+            for each, original in list(originals.items()):
+                if not wait_for_hangups([original], 0):
+                    os.dup2(original, each)
+                    os.close(originals.pop(each))
+    for original in originals.values():
+        os.close(original)
+
+
+def _is_inherited(descriptor: int) -> bool:
+    """In a process that was started with a stream closed, another file or socket may have its number."""
+    return (sys.__stdout__ if descriptor == 1 else sys.__stderr__) is not None

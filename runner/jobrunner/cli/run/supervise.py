@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import sys
 import threading
 from collections.abc import Mapping
@@ -20,8 +19,8 @@ from jobrunner.cli.failures import command_error
 from jobrunner.cli.run.lifecycle import Herald, Lifecycle, lifecycles
 from jobrunner.cli.run.main_thread import MainThread
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_with_progress
-from jobrunner.cli.run.signals import SIGNALS, exit_process, on_stop_signal, reset_in_children
-from jobrunner.cli.run.stdout import line_buffered_stdout
+from jobrunner.cli.run.signals import exit_process, on_stop_signal, reset_in_children, stop_on_signal
+from jobrunner.cli.run.stdout import managed_output
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.launcher import child_command
 from jobrunner.metrics.exporter import Export
@@ -85,7 +84,7 @@ def run_child() -> NoReturn:
     logs.setup(options.log_format, options.log_level, database=link.assignment.name)
     failure = None
     try:
-        with line_buffered_stdout(), logs.guarded():
+        with managed_output(), logs.guarded():
             _run_assignment(link.assignment, link)
     except (JobrunnerError, psycopg.Error) as error:
         failure = command_error(error)
@@ -105,8 +104,7 @@ def _run_assignment(assignment: Assignment, link: Link) -> None:
     main_thread = MainThread(config)
     runner = SupervisedRunner(main_thread.config, link, metered=assignment.metered)
     due = runner.prepare()
-    for number in SIGNALS:  # never restored: a late signal must not interrupt the application's atexit hooks
-        signal.signal(number, lambda *_: runner.stop())
+    stop_on_signal(runner.stop)  # never restored: a late signal must not interrupt the application's atexit hooks
     is_observed = any(each.is_observed for each in lifecycles(config.handlers))
     main_thread.serve(lambda: runner.run(due, is_observed=is_observed))
 
