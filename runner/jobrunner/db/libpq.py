@@ -402,3 +402,18 @@ def _await_cancel(request: PGcancelConn, deadline: float) -> None:
         write = [request.socket] if status == PollingStatus.WRITING else []
         if not wait_for_sockets(deadline - monotonic(), read, write):
             return
+
+
+def expire_prepared(conn: psycopg.Connection[Any]) -> None:
+    """Make psycopg stop using the statements that it has prepared. It deallocates them after its next statement."""
+    cache = conn._prepared
+    cache._to_flush.extend(cache._names.values())
+    cache._names.clear()
+    cache._counts.clear()
+
+
+def forget_prepared(conn: psycopg.Connection[Any]) -> None:
+    """Tell psycopg that the server has deallocated all statements, and restore its settings for preparing."""
+    used_names = conn._prepared._prepared_idx
+    conn._prepared = type(conn._prepared)()
+    conn._prepared._prepared_idx = used_names

@@ -16,6 +16,8 @@ RUN_DEFERRED: Final = ("set local statement_timeout = 0", "set constraints all i
 RESET_ROLE: Final = ("reset session authorization", "reset role")
 # Like DISCARD ALL, but keeps prepared plans and cached sequence values.
 CLEAN: Final = ("close all", *RESET_ROLE, "reset all", "unlisten *", "select pg_advisory_unlock_all()", "discard temp")
+# Only after a handler has had the connection, because the runner then has to prepare its own statements again.
+DEALLOCATE: Final = "deallocate all"
 # Without it, the statement of a killed runner would go on and keep its locks.
 CLIENT_CHECK: Final = "set local client_connection_check_interval = '1s'"
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 from jobrunner.client.default import awaited
 from jobrunner.deploy.django_health import check_at_checkout, check_before_use, is_idle, note_answer
 from jobrunner.deploy.django_reconnects import handler_type, reconnects
+from jobrunner.execution.orm_statements import expire_after_error
 from jobrunner.execution.standby import mark_after_asking, mark_if_standby, may_be_from_standby
 from jobrunner.job import Context, Handler, Job
 
@@ -95,6 +96,7 @@ def _execute(execute: Callable[..., Any], sql: Any, params: Any, many: bool, con
     try:
         result = execute(sql, params, many, context)
     except Exception as error:
+        expire_after_error(connection.connection)
         if mark_if_standby(error, connection.connection):
             setattr(connection, ON_STANDBY, connection.connection)
         elif may_be_from_standby(error):

@@ -16,6 +16,7 @@ from jobrunner.client.queries import IS_STANDBY
 from jobrunner.client.server_error import server_error
 from jobrunner.errors import PermanentError
 from jobrunner.execution.free_retries import release_for
+from jobrunner.execution.orm_statements import expire_after_error
 from jobrunner.execution.outcome import Outcome
 from jobrunner.middleware import FROM_STANDBY, INSTRUCTIONS, is_from_standby
 from jobrunner.util.free_retry_count import FreeRetry
@@ -76,11 +77,15 @@ def watch_sqlalchemy() -> None:
 def _on_sqlalchemy_error(context: Any) -> None:
     error = context.original_exception
     connection = context.connection
+    if connection is None or connection.closed or connection.invalidated:  # as in an engine's first queries
+        if may_be_from_standby(error):
+            mark_if_standby(error, None)
+        return
+    driver_connection = getattr(connection.connection, "driver_connection", None)
+    expire_after_error(driver_connection)
     if not may_be_from_standby(error):
         return
-    if connection is None or connection.closed or connection.invalidated:  # as in an engine's first queries
-        mark_if_standby(error, None)
-    elif mark_if_standby(error, getattr(connection.connection, "driver_connection", None)):
+    if mark_if_standby(error, driver_connection):
         context.is_disconnect = True
     else:
         _ask_at_rollback(error, connection)
