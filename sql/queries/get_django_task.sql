@@ -20,7 +20,8 @@ as $$
         case when mdm._is_attempt_step(s.name) then s.value - 'crashed' else s.value end) order by s.saved_at), '[]')
       from mdm.aa_job_step s
       where s.job_id = j.id
-        and (s.name = 'result' or mdm._is_attempt_step(s.name) or s.name like 'django.%')))
+        and (s.name in ('result', 'jobrunner.dropped_result') or mdm._is_attempt_step(s.name)
+          or s.name like 'django.%')))
   from mdm.aa_job j
   join mdm.aa_job_kind k on k.job_kind = j.job_kind
   where j.id = p_job_id

@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import datetime
+from functools import cache
+from importlib import import_module
 from typing import Any, Final
 
 from django.conf import settings
@@ -24,6 +27,14 @@ STATUSES: Final = {"pending": "READY", "running": "RUNNING", "done": "SUCCESSFUL
 STARTED: Final = "django.started"
 RAISED: Final = "django.raised"
 FAILED: Final = "attempt"  # saved by the engine, also after a timeout or a crash
+DROPPED: Final = "jobrunner.dropped_result"  # the whole name; it has the reason why a return value was not stored
+
+
+@dataclass(frozen=True, slots=True)
+class DroppedValue:
+    """Takes the place of a return value that could not be stored."""
+
+    reason: str
 
 
 def import_task(path: str) -> Any:
@@ -72,7 +83,7 @@ def result_of(task: Any, job_id: int | str, stored: Mapping[str, Any]) -> Any:
     base = api_of(task).base
     steps = {step["name"]: step["value"] for step in stored.get("steps", ())}
     starts = [value for name, value in steps.items() if name.startswith(STARTED)]
-    result = base.TaskResult(
+    result = _result_class(base.__name__)(
         task=task,
         id=str(job_id),
         status=base.TaskResultStatus(STATUSES[stored["status"]]),
@@ -86,14 +97,40 @@ def result_of(task: Any, job_id: int | str, stored: Mapping[str, Any]) -> Any:
         errors=[base.TaskError(**error) for error in _errors(stored, steps)],
         worker_ids=[start["worker_id"] for start in starts],
     )
-    update(result, _return_value=steps.get("result"))
+    update(result, _return_value=DroppedValue(steps[DROPPED]) if DROPPED in steps else steps.get("result"))
     return result
 
 
 def update(result: Any, **fields: Any) -> None:
-    """Change a TaskResult. It is frozen, but backends are expected to update it in place."""
+    """Change a TaskResult, or a copy of a task. They are frozen, but backends are expected to update them in place."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
+
+
+@cache
+def _result_class(module: str) -> Any:
+    """Extend a package's TaskResult. Every result has this class, because `refresh` copies only its fields."""
+    base: Any = import_module(module).TaskResult
+
+    class TaskResult(base):
+        __slots__ = ()
+        __qualname__ = "TaskResult"
+
+        @property
+        def return_value(self) -> Any:
+            value = super().return_value
+            if isinstance(value, DroppedValue):
+                raise ValueError(f"the task succeeded, but its return value was not stored: {value.reason}")
+            return value
+
+        def __reduce__(self) -> Any:  # pickle cannot find this class by its name
+            return _blank_result, (module,), self.__getstate__()
+
+    return TaskResult
+
+
+def _blank_result(module: str) -> Any:
+    return object.__new__(_result_class(module))
 
 
 def _errors(stored: Mapping[str, Any], steps: Mapping[str, Any]) -> list[dict[str, str]]:

@@ -7,7 +7,8 @@ import inspect
 import traceback
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from functools import partial
+from dataclasses import replace
+from functools import wraps
 from typing import Any, Final
 
 from asgiref.sync import async_to_sync
@@ -24,6 +25,8 @@ from jobrunner.payload.parameters import signature_of, wait_for_newer_runner
 
 CANCEL_POLL_SECONDS: Final = 0.1
 
+AsyncFunction = Callable[..., Coroutine[Any, Any, Any]]
+
 
 def run_task(job: Job, ctx: Context, *, sender: type, retry_on: Errors | None) -> Any:
     """Run the task in a job's payload and return its result."""
@@ -38,10 +41,7 @@ def run_task(job: Job, ctx: Context, *, sender: type, retry_on: Errors | None) -
     try:
         api.signals.task_started.send(sender, task_result=result)
         context = [api.base.TaskContext(task_result=result)] if task.takes_context else []
-        if inspect.iscoroutinefunction(task.func):
-            returned = async_to_sync(_until_cancelled)(partial(task.func, *context, *result.args, **result.kwargs), ctx)
-        else:
-            returned = task.func(*context, *result.args, **result.kwargs)
+        returned = _entry_point(task, ctx)(*context, *result.args, **result.kwargs)
         ctx.raise_if_cancelled()
         value = api.json.normalize_json(returned)
     except BaseException as error:
@@ -59,11 +59,29 @@ def run_task(job: Job, ctx: Context, *, sender: type, retry_on: Errors | None) -
 
 def check_arguments(task: Any, args: Any, kwargs: Any) -> None:
     """Raise TypeError if the task's function does not take these arguments."""
+    if _first_with_call(task) is not api_of(task).base.Task:  # a custom class may add or remove arguments
+        return
     context = [None] if task.takes_context else []
     try:
         signature_of(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
     except TypeError as error:
         raise TypeError(f"{task.module_path}: {error}") from None
+
+
+def _entry_point(task: Any, ctx: Context) -> Any:
+    """Return the task's own `call` or `acall`, such that an async task ends when its job times out or is cancelled."""
+    if inspect.iscoroutinefunction(task.func):
+        if "acall" in vars(_first_with_call(task)):
+            return async_to_sync(_cancellable(task.acall, ctx))
+        # Django's workers use `call` for async tasks too, so a custom class may override only that.
+        task = replace(task)
+        update(task, func=_cancellable(task.func, ctx))
+    return task.call
+
+
+def _first_with_call(task: Any) -> type:
+    """Return the most specific class of a task that defines `call` or `acall`."""
+    return next(each for each in type(task).__mro__ if vars(each).keys() & {"call", "acall"})
 
 
 def _load(job: Job) -> Any:
@@ -101,8 +119,8 @@ def _record(error: BaseException, job: Job, ctx: Context) -> dict[str, str]:
     return described
 
 
-async def _until_cancelled(call: Callable[[], Coroutine[Any, Any, Any]], ctx: Context) -> Any:
-    """Await a task's coroutine, and cancel it when its job times out or is cancelled."""
+def _cancellable(function: AsyncFunction, ctx: Context) -> AsyncFunction:
+    """Wrap an async function, so that it is cancelled when its job times out or is cancelled."""
 
     async def watch(running: asyncio.Task[Any] | None) -> None:
         while not ctx.cancelled:
@@ -110,11 +128,15 @@ async def _until_cancelled(call: Callable[[], Coroutine[Any, Any, Any]], ctx: Co
         if running:
             running.cancel()
 
-    watcher = asyncio.create_task(watch(asyncio.current_task()))
-    try:
-        return await call()
-    except asyncio.CancelledError:
-        ctx.raise_if_cancelled()
-        raise
-    finally:
-        watcher.cancel()
+    @wraps(function)
+    async def watched(*args: Any, **kwargs: Any) -> Any:
+        watcher = asyncio.create_task(watch(asyncio.current_task()))
+        try:
+            return await function(*args, **kwargs)
+        except asyncio.CancelledError:
+            ctx.raise_if_cancelled()
+            raise
+        finally:
+            watcher.cancel()
+
+    return watched

@@ -22,6 +22,7 @@ BACKEND = "jobrunner.django.Backend"
 TASKS = {
     "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"]},
     "patient": {"BACKEND": BACKEND, "QUEUES": [], "OPTIONS": {"max_attempts": 3, "base_delay": "0.01s"}},
+    "custom": {"BACKEND": "shop.backends.Custom", "OPTIONS": {"timeout": "1s"}},
     "hasty": {
         "BACKEND": BACKEND,
         "OPTIONS": {"timeout": "1s", "shared_limit": Jobs().limit("hasty_api", max_running=9)},

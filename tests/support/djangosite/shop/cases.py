@@ -2,6 +2,7 @@
 
 # ruff: noqa: PT027
 
+import copy
 import json
 from datetime import datetime, timedelta
 from unittest.mock import patch
@@ -64,12 +65,32 @@ class Workflows:
         assert (jobs.status(job_id).status, items()) == ("done", ["tea", "milk"])
 
 
-class InOneTransaction(Workflows, TestCase):
+class Tasks:
+    def test_return_value_that_was_not_stored_raises(self):
+        large = tasks.export.enqueue(70_000)
+        nothing = tasks.export.enqueue(0)
+        self.run_jobs()
+        large.refresh()
+        for result in (large, copy.copy(large), tasks.export.get_result(large.id)):
+            assert (result.status, result.errors) == ("SUCCESSFUL", [])
+            with self.assertRaisesRegex(ValueError, "was not stored: the result has 70002 bytes"):
+                _ = result.return_value
+        assert tasks.export.get_result(nothing.id).return_value is None
+
+    def test_task_runs_through_the_methods_of_its_class(self):
+        results = [task.enqueue(0, schema="north") for task in (tasks.echo, tasks.nap, tasks.doze)]
+        self.run_jobs()
+        for result in results:
+            result.refresh()
+        assert [result.return_value for result in results] == [["north", 0], ["north", "rested"], ["NORTH", "rested"]]
+
+
+class InOneTransaction(Workflows, Tasks, TestCase):
     def setUp(self):
         clear(connection)
 
     def run_jobs(self):
-        run_due(connection, jobs, raise_errors=False)
+        run_due(connection, handlers(), raise_errors=False)
 
     def test_enqueue_joins_the_open_transaction(self):
         with transaction.atomic():
@@ -169,7 +190,7 @@ class InOneTransaction(Workflows, TestCase):
             Backend("other", {"OPTIONS": {"burst": 3}})
 
 
-class WithARunner(Workflows, TransactionTestCase):
+class WithARunner(Workflows, Tasks, TransactionTestCase):
     def setUp(self):
         clear(connection)
         self.signals = []
@@ -192,6 +213,14 @@ class WithARunner(Workflows, TransactionTestCase):
         assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
         assert self.signals == ["READY", "RUNNING", "SUCCESSFUL"]
         assert int(result.id) in tasks.wrapped
+
+    def test_async_task_of_a_custom_class_is_cancelled_at_its_timeout(self):
+        results = [task.enqueue(3600, schema="north") for task in (tasks.nap, tasks.doze)]
+        call_command("jobrunner", "--drain")
+        for result in results:
+            result.refresh()
+            assert (result.status, result.errors[0].exception_class) == ("FAILED", TimeoutError)
+        assert len(tasks.woken) == 2
 
     def test_rate_limited_task_has_not_failed(self):
         result = tasks.refused.enqueue()

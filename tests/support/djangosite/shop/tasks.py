@@ -6,10 +6,12 @@ from importlib import import_module
 from jobrunner import RateLimited
 from jobrunner.django import jobs
 
+from .backends import AlsoAsync
 from .models import Order
 
 api = import_module(os.environ["SITE_TASKS"])
 wrapped = []
+woken = []
 
 
 @jobs.around
@@ -45,6 +47,36 @@ def third_time_lucky(context):
 @api.task
 def refused():
     raise RateLimited("3600", "429")
+
+
+@api.task
+def export(size):
+    return "x" * size if size else None
+
+
+@api.task(backend="custom")
+def echo(text):
+    return text
+
+
+async def sleep(seconds):
+    try:
+        return await asyncio.sleep(seconds, "rested")
+    except asyncio.CancelledError:
+        woken.append(seconds)
+        raise
+
+
+@api.task(backend="custom")
+async def nap(seconds):
+    return await sleep(seconds)
+
+
+async def doze(seconds):
+    return await sleep(seconds)
+
+
+doze = AlsoAsync(func=doze, backend="custom", priority=0, queue_name="default", run_after=None)
 
 
 def plain():
