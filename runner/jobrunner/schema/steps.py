@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import getpass
 import glob
+import logging
 import os
 from collections.abc import Sequence
 from typing import Final
@@ -23,6 +24,8 @@ STEP_CONNECTIONS: Final = 2  # yoyo opens one for its own tables, and one for th
 
 def apply_steps(dsn: str, ids: Sequence[str]) -> None:
     """Apply these steps in order, each in its own transaction."""
+    yoyo_log = logging.getLogger("yoyo")
+    yoyo_log.setLevel(yoyo_log.level or logging.WARNING)  # if the application logs at INFO, each step would add lines
     steps = {item.id: item for item in _package_migrations()}
     _name_the_user()
     arguments = {"conninfo": dsn, "client_encoding": "utf8", "prepare_threshold": None, "schema": "mdm"}
