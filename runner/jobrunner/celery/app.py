@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -11,7 +12,7 @@ from math import inf
 from typing import Any, Final
 
 from jobrunner.app import PROJECT_JOBS, Jobs
-from jobrunner.celery import beat, inspection, internals, leftovers
+from jobrunner.celery import beat, inspection, internals, leftovers, messages
 from jobrunner.celery.backend import ATTACHED, Backend
 from jobrunner.celery.chords import Chords
 from jobrunner.celery.connections import Connections
@@ -26,6 +27,7 @@ from jobrunner.errors import UsageError
 from jobrunner.execution.outcome import outcome_of
 from jobrunner.job import Context, Handler, Job, Traits, set_traits
 from jobrunner.kind import Kind, Schedule
+from jobrunner.logs import event
 from jobrunner.selection import choose
 from jobrunner.worker.config import RunnerConfig
 
@@ -187,7 +189,8 @@ class CeleryJobs(Jobs):
             return
         entries = beat.entries(app) if beat.is_ours(app, self._beat) else []
         for name, prefix, settings in self._routing.kinds(entry.options.get("queue") for entry in entries):
-            kind = self._add(name, self._executor.run, settings)
+            kind = self._add(name, self._run_task, settings)
+            set_traits(kind, Traits(retired_kinds=beat.retired_kinds(entries)))
             if settings["queue"] == OTHER_QUEUES:
                 set_traits(kind, Traits(serve_queues=partial(serve_queues, name, prefix)))
         for entry in entries:
@@ -195,6 +198,13 @@ class CeleryJobs(Jobs):
             settings = {"queue": beat.QUEUE, "priority": beat.PRIORITY, "description": f"Sends {entry.task}"}
             set_traits(self._add(entry.kind, send, settings, entry.schedule), Traits(joins_any_queue=True))
         self._loaded_tasks = len(app.tasks)
+
+    def _run_task(self, job: Job, ctx: Context) -> Any:
+        is_cleanup = job.payload.get("task") == beat.CLEANUP
+        if is_cleanup and beat.is_unwanted_cleanup(self._app, self._beat, messages.load(job.payload)):
+            event(logging.WARNING, "celery_cleanup_skipped", job_id=job.id)
+            return None
+        return self._executor.run(job, ctx)
 
     def _add(self, name: str, call: Handler, settings: Mapping[str, Any], schedule: Schedule = None) -> CeleryKind:
         def celery_task(job: Job, ctx: Context) -> Any:

@@ -14,6 +14,7 @@ from celery import schedules
 from celery.beat import BeatLazyFunc
 
 from jobrunner.celery.connections import Connections
+from jobrunner.celery.messages import Message
 from jobrunner.celery.publishing import SENT_AT
 from jobrunner.celery.routing import kind_name
 from jobrunner.errors import UsageError
@@ -22,6 +23,8 @@ from jobrunner.settings import schedule
 
 DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
 CLEANUP: Final = "celery.backend_cleanup"
+CLEANUP_KIND: Final = f"beat:{CLEANUP}"
+BEAT_HEADER: Final = "celery_beat_task"
 # The jobs that send periodic tasks stand in for `celery beat`, so they share no queue or backlog with any task.
 QUEUE: Final = "celery.beat"
 PRIORITY: Final = -1000  # RabbitMQ's highest priority is -155 here
@@ -76,17 +79,33 @@ def check(app: Any) -> None:
 
 
 def _given(app: Any) -> dict[str, Any]:
+    """Add the cleanup as `celery beat` does. An application without periodic tasks has probably never run that."""
     given = dict(app.conf.beat_schedule or {})
-    if app.conf.result_expires and not app.backend.supports_autoexpire:
+    if given and app.conf.result_expires and not app.backend.supports_autoexpire:
         given.setdefault(CLEANUP, {"task": CLEANUP, "schedule": schedules.crontab("0", "4")})
     return given
+
+
+def retired_kinds(declared: Collection[Entry]) -> tuple[str, ...]:
+    """Return the cleanup's kind if it is not declared. Nobody wrote its entry, so nobody would drop its schedule."""
+    return () if any(entry.kind == CLEANUP_KIND for entry in declared) else (CLEANUP_KIND,)
+
+
+def is_unwanted_cleanup(app: Any, chosen: bool | None, message: Message) -> bool:
+    """Return whether a runner has sent this cleanup for a schedule that the application no longer declares.
+
+    One that the application sends has no beat header, and one from `celery beat` has `expires`.
+    """
+    if message.task != CLEANUP or not message.headers.get(BEAT_HEADER) or message.headers.get("expires"):
+        return False
+    return is_ours(app, chosen) and all(entry["task"] != CLEANUP for entry in _given(app).values())
 
 
 def send(app: Any, connections: Connections, entry: Entry, job: Job, ctx: Context) -> None:
     """Send an entry's task in the transaction that completes this job, and so exactly once."""
     args = [_evaluated(each) for each in entry.args]
     kwargs = {name: _evaluated(each) for name, each in entry.kwargs.items()}
-    options = {**entry.options, "headers": {**entry.options.get("headers", {}), "celery_beat_task": True}}
+    options = {**entry.options, "headers": {**entry.options.get("headers", {}), BEAT_HEADER: True}}
     options[SENT_AT] = job.available_at.isoformat()  # this job may have waited for a free process
     if isinstance(options.get("expires"), int | float):
         options["expires"] = job.available_at + timedelta(seconds=options["expires"])

@@ -100,18 +100,17 @@ class Delivery:
         _observe_backend(task.backend)
 
     def receive(self) -> Ending | None:
-        """Announce the task. Returns its ending if it has expired."""
+        """Announce the task. Returns its ending if it has expired, or if its `Request` holds it to be revoked."""
         request = self._request
         if _RECEIVED_LOGGER.isEnabledFor(logging.INFO):
             about = {"id": request.id, "name": request.name, "args": request.argsrepr, "kwargs": request.kwargsrepr}
             about["eta"] = request.eta
             _RECEIVED_LOGGER.info(trace.LOG_RECEIVED, about, extra={"data": about})
-        if request.expires and request.revoked():
-            worker_state.revoked.discard(request.id)  # or this process alone would refuse the ID from now on
+        if request.expires and self._is_revoked():
             return Ending()
         if signals.task_received.receivers:
             signals.task_received.send(sender=internals.Worker(self._app), request=request)
-        return None
+        return Ending() if self._is_revoked() else None  # a custom `Request` or a receiver can refuse the task here
 
     def trace(self) -> Callable[[], Ending]:
         """Do what a prefork child does. Returns a function that does the rest, to which no time limit applies."""
@@ -177,6 +176,12 @@ class Delivery:
 
     def abandon(self) -> None:
         worker_state.task_ready(self._request)
+
+    def _is_revoked(self) -> bool:
+        if not self._request.revoked():
+            return False
+        worker_state.revoked.discard(self._request.id)  # or this process alone would refuse the ID from now on
+        return True
 
     def _succeed(self, result: Any, summary: str | None, seconds: float) -> Ending:
         self._request.on_success((False, summary, seconds))

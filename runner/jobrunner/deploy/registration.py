@@ -12,6 +12,8 @@ import psycopg
 from jobrunner.db.call import Rows
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import checked_dsn
+from jobrunner.db.queries.operator import stop_jobs
+from jobrunner.db.queries.process import job_kind_settings
 from jobrunner.db.queries.registration import (
     declare_job_kind,
     declare_shared_limit,
@@ -130,6 +132,22 @@ def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> li
         if traits.unannotated_on_death:
             rows = [*rows, ("unannotated", None, traits.unannotated_on_death)]
         found.append(Registered(kind, _in_words(rows, declared)))
+    return found + _retire(session, handlers, mode)
+
+
+def _retire(session: Session, handlers: Mapping[str, object], mode: Mode) -> list[Registered]:
+    """End the scheduled work that an integration has declared by itself, and no longer does."""
+    kinds = {kind for handler in handlers.values() for kind in traits_of(handler).retired_kinds} - handlers.keys()
+    found: list[Registered] = []
+    for kind in [each.job_kind for each in session.run(job_kind_settings(kinds=list(kinds)))] if kinds else []:
+        # Unlike drop_schedule, a declaration keeps an old runner from restoring the schedule when it restarts.
+        rows = session.run(declare_job_kind(job_kind=kind, settings={}, schedule=None, mode=mode))
+        outcomes = {outcome for outcome, _, _ in rows}
+        if "superseded" not in outcomes:
+            waiting = {"job_kind": kind, "status": "pending"}
+            session.run(stop_jobs(waiting, dry_run=False, reason="its schedule is no longer declared"))
+        if "unscheduled" in outcomes:
+            found.append(Registered(kind, "unscheduled"))
     return found
 
 
