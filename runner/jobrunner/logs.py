@@ -40,6 +40,11 @@ HTTP_CLIENT_LOGGERS: Final = (
     "urllib3_future",
 )
 
+# As in mdm._task_name: the prefixes of the kinds that many tasks share, each with the payload's key for the name.
+_TASK_KEYS: Final = {"django.": "django_task", "celery:": "task"}
+_PREFIX_LENGTH: Final = 7
+_TASK_CHARACTERS: Final = 300
+
 _TRACEPARENT: Final = re.compile(r'"traceparent": ?"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}')
 _RUNNER_ID: Final = re.compile(r"[^/\s]+/(\d+)/[0-9a-f]{8}-[0-9a-f-]{27}")
 _PLAIN: Final = re.compile(r"[\w.:/@+*-]+")
@@ -48,10 +53,18 @@ _LINE_KEYS: Final = frozenset({"time", "level", "event", "message", "traceback"}
 _guarded: Final[list[tuple[list[logging.Handler], int]]] = []  # the runner's handlers and level, during `guarded`
 
 
-class TracedRow(ClaimedRow):
-    """The row of a job whose span has begun. Only its propagator could have read the trace's ID from its context."""
+class AnnotatedRow(ClaimedRow):
+    """The row of a job, with fields for its log lines that became known after the claim."""
 
-    trace_id: str | None = None
+    trace_id: str | None = None  # only the propagator of its span can read this from its context
+    task: str | None = None  # from a payload that was too large to come with the claim
+
+
+def annotated(row: ClaimedRow, **fields: str) -> AnnotatedRow:
+    """Return a copy of a row with these fields of `AnnotatedRow`, and those that it has already."""
+    copy = AnnotatedRow(*row)
+    vars(copy).update(getattr(row, "__dict__", {}), **fields)
+    return copy
 
 
 def event(level: int, name: str, *, exc_info: Any = None, **fields: Any) -> None:
@@ -75,11 +88,24 @@ def job_fields(row: ClaimedRow) -> dict[str, Any]:
     return {
         "job_id": row.id,
         "job_kind": row.job_kind,
+        **({"task": task_name(row)} if row.job_kind[:_PREFIX_LENGTH] in _TASK_KEYS else {}),
         "tenant_id": row.tenant_id or "-",
         "worker_id": row.claimed_by,
         "attempt": row.attempts,
-        "trace_id": row.trace_id if isinstance(row, TracedRow) else trace_id(row.context),
+        "trace_id": (isinstance(row, AnnotatedRow) and row.trace_id) or trace_id(row.context),
     }
+
+
+def task_name(row: ClaimedRow) -> str | None:
+    """Return the task of a job whose kind many tasks share. Nothing else of the payload may be logged."""
+    key = _TASK_KEYS.get(row.job_kind[:_PREFIX_LENGTH])
+    if key is None or row.payload is None:
+        return row.task if isinstance(row, AnnotatedRow) else None
+    try:
+        name = json.loads(row.payload)[key]
+    except (LookupError, TypeError, ValueError, RecursionError):
+        return None
+    return name[:_TASK_CHARACTERS] if isinstance(name, str) else None
 
 
 def trace_id(context: str | None) -> str | None:

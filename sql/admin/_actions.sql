@@ -68,8 +68,8 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  v_filter jsonb := mdm._parse_bulk_filter(p_filter,
-    array['job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
+  v_filter jsonb := mdm._parse_bulk_filter(p_filter, array[
+    'job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error', 'task']);
 begin
   perform mdm._check_limit(p_limit);
 

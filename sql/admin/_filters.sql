@@ -74,6 +74,10 @@ stable
 parallel safe
 as $$
   select (p_filter -> 'job_kind' is null or (p_job).job_kind = p_filter ->> 'job_kind')
+    -- A Celery task with a kind of its own has the kinds TASK and TASK:QUEUE.
+    and (p_filter -> 'task' is null
+      or coalesce(mdm._task_name((p_job).job_kind, (p_job).payload) = p_filter ->> 'task',
+        p_filter ->> 'task' in ((p_job).job_kind, split_part((p_job).job_kind, ':', 1))))
     and (p_filter -> 'status' is null or (p_job).status::text = p_filter ->> 'status')
     and (p_filter -> 'tenant_id' is null
       or (p_job).tenant_id is not distinct from (p_filter ->> 'tenant_id')::uuid)

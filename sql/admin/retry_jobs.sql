@@ -16,7 +16,7 @@ as $$
 declare
   v_now timestamptz := clock_timestamp();
   v_filter jsonb := mdm._parse_bulk_filter(p_filter,
-    array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error']);
+    array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error', 'task']);
   v_kinds text[] := array(select distinct coalesce(v_filter ->> 'job_kind', k.job_kind) from mdm.aa_job_kind k);
 begin
   perform mdm.require_isolation();

@@ -16,7 +16,7 @@ declare
   c_indexed constant text[] := array['job_kind', 'status', 'all'];
   v_limit int := coalesce(p_limit, 1000);
   v_filter jsonb := mdm._parse_bulk_filter(p_filter,
-    array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error']);
+    array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error', 'task']);
   v_tenant_id uuid := (v_filter ->> 'tenant_id')::uuid;
   v_unindexed jsonb := v_filter - c_indexed - case when v_tenant_id is null then '' else 'tenant_id' end;
   -- Read more pending jobs than the limit, because some may be locked, and all if the index cannot apply the filter.
@@ -60,6 +60,7 @@ $$;
 comment on function mdm.stop_jobs(jsonb, int, boolean, text, uuid) is
   'Cancels up to p_limit (1 to 10,000) pending and running jobs that match p_filter. Filter keys: job_kind, status '
   '(pending or running), tenant (name or id), tenant_id (null for jobs without one), last_error (substring), '
-  'similar_error, all. This is a dry run unless p_dry_run is false. Outcomes: stopped, would_stop. It skips jobs for '
+  'similar_error, task (as in list_jobs), all. '
+  'This is a dry run unless p_dry_run is false. Outcomes: stopped, would_stop. It skips jobs for '
   'which stop_job would wait or raise MJ002 or MJ004, so repeat the call until it returns no rows. Errors: MJ005 '
   'invalid filter; MJ006 empty filter without {"all": true}.';

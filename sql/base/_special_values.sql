@@ -44,6 +44,23 @@ comment on function mdm._is_celery_task(text[], jsonb) is
   'Returns whether a job is a Celery task, given its kind''s redact and its payload. For an unknown (NULL) payload, '
   'returns false if the kind cannot have tasks, and otherwise NULL. Private.';
 
+-- All Django tasks of a queue share a kind, and so do the Celery tasks that have none of their own in a queue. Only the
+-- payload tells them apart. v_job repeats the expression, and the runner's log has it in logs.py.
+create or replace function mdm._task_name(p_job_kind text, p_payload jsonb)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select nullif(left(case
+    when p_job_kind like 'django.%' then p_payload ->> 'django_task'
+    when p_job_kind like 'celery:%' then p_payload ->> 'task'
+  end, 300), '');
+$$;
+
+comment on function mdm._task_name(text, jsonb) is
+  'Returns the name of a job''s Django or Celery task if many tasks share its kind, and otherwise NULL. Private.';
+
 -- claimed_together counts the jobs of a claim, and recovery blames a job for a crash only if the count is 1. It sets
 -- this value when a job that was claimed alone turns out to have shared its process, or the process did not crash.
 create or replace function mdm._not_to_blame()

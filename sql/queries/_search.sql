@@ -25,7 +25,7 @@ declare
   v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'), array[
     'text', 'idempotency_key', 'lock_key', 'payload', 'batch', 'parent', 'wait', 'job_ids', 'delayed', 'retrying',
     'job_kind', 'status', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error',
-    'similar_error', 'needs_signal']);
+    'similar_error', 'needs_signal', 'task']);
   v_key text;
 begin
   foreach v_key in array array['text', 'idempotency_key', 'lock_key'] loop
@@ -99,13 +99,13 @@ language sql
 immutable
 parallel safe
 as $$
-  select p_payload ? 'task'
+  select p_payload ?| '{task,django_task}'
     and (mdm._payload_has_field(p_payload, array['args'] || p_path, p_value, p_redact)
       or mdm._payload_has_field(p_payload, array['kwargs'] || p_path, p_value, p_redact));
 $$;
 
 comment on function mdm._task_has_argument(jsonb, text[], text, text[]) is
-  'As _payload_has_field, for the arguments in the payload of a Celery task. Private.';
+  'As _payload_has_field, for the arguments in the payload of a Celery or Django task. Private.';
 
 -- Redacts before it compares, so a search cannot be used to confirm a guess.
 create or replace function mdm._payload_has_value(p_payload jsonb, p_values jsonb, p_redact text[])
@@ -134,6 +134,7 @@ declare
   c_max_bytes constant int := 16384;
   c_max_characters constant int := 200;
   v_shown jsonb;
+  v_name_key text;
   v_text text;
 begin
   -- The stored size is free to read; the concatenation decompresses. A short number can print as 100,000 digits.
@@ -144,11 +145,15 @@ begin
     return '[large payload]';
   end if;
   v_shown := mdm._redact(p_payload, p_redact, 0);
+  v_name_key := case
+    when mdm._is_celery_task(p_redact, v_shown) then 'task'
+    when v_shown ?& '{django_task,backend}' then 'django_task'
+  end;
   v_text := case
-    -- In the order of jsonb, the ID of a Celery task would push its arguments out of sight.
-    when mdm._is_celery_task(p_redact, v_shown) and v_shown ?& '{args,kwargs}'
-      then format('{"task": %s, "args": %s, "kwargs": %s, %s', v_shown -> 'task', v_shown -> 'args',
-        v_shown -> 'kwargs', substr((v_shown - '{task,args,kwargs}'::text[])::text, 2))
+    -- In the order of jsonb, other keys would push a task's name or its arguments out of sight.
+    when v_name_key is not null and v_shown ?& '{args,kwargs}'
+      then format('{"%s": %s, "args": %s, "kwargs": %s, %s', v_name_key, v_shown -> v_name_key, v_shown -> 'args',
+        v_shown -> 'kwargs', substr((v_shown - array[v_name_key, 'args', 'kwargs'])::text, 2))
     else v_shown::text
   end;
   return case when length(v_text) > c_max_characters then left(v_text, c_max_characters - 1) || '…' else v_text end;
@@ -383,6 +388,8 @@ begin
           and (v_text is null
             or strpos(j.idempotency_key, v_text) > 0
             or strpos(j.lock_key, v_text) > 0
+            or strpos(coalesce(mdm._task_name(j.job_kind, j.payload),
+              case when mdm._is_celery_task(k.redact, j.payload) then j.job_kind end), v_text) > 0
             or mdm._payload_has_value(j.payload, v_values, k.redact)) as matches
       from unnest(v_ids) with ordinality c (id, place)
       -- Outer joins keep the candidates' order without a sort, so the loop can stop early.

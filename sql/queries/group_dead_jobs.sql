@@ -20,8 +20,10 @@ as $$
 declare
   c_rows constant int := 10000;
   c_compared_characters constant int := 300;  -- where _error_fingerprint truncates
-  v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'),
-    array['job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error']);
+  v_filter jsonb := mdm._parse_filter(coalesce(p_filter, '{}'), array[
+    'job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error', 'task',
+    'by_task']);
+  v_by_task boolean := v_filter ? 'by_task';
   v_kinds text[] := array(select distinct coalesce(v_filter ->> 'job_kind', k.job_kind) from mdm.aa_job_kind k);
   v_after timestamptz := coalesce((v_filter ->> 'completed_after')::timestamptz, '-infinity');
   v_before timestamptz := coalesce((v_filter ->> 'completed_before')::timestamptz, 'infinity');
@@ -29,6 +31,10 @@ declare
   v_tenant_job_ids bigint[];  -- NULL unless the filter names a tenant with few dead jobs
 begin
   perform mdm.require_isolation();
+  if v_filter -> 'by_task' <> 'true' then
+    perform mdm._raise('MJ005', 'by_task must be true', null, 'Omit it to count the tasks of a kind together.');
+  end if;
+  v_filter := v_filter - 'by_task';
   if v_tenant_id is not null then
     v_tenant_job_ids := mdm._candidates_of_tenant(v_tenant_id, v_kinds, 'dlq', null, c_rows);
   end if;
@@ -36,10 +42,11 @@ begin
     select sum(g.jobs)::bigint, g.job_kind, g.error, count(distinct g.tenant_id), min(g.first_at), max(g.last_at),
       max(g.id)
     from (
-      select d.job_kind, d.tenant_id, mdm._error_fingerprint(d.error) as error, count(*) as jobs,
+      select d.job_kind, d.task, d.tenant_id, mdm._error_fingerprint(d.error) as error, count(*) as jobs,
         min(d.completed_at) as first_at, max(d.completed_at) as last_at, max(d.id) as id
       from (
         select j.id, j.job_kind, j.tenant_id, j.completed_at,
+          case when v_by_task then mdm._task_name(j.job_kind, j.payload) end as task,
           -- _error_fingerprint is slow, so first merge errors that differ only in long numbers, which it masks anyway.
           case when length(j.last_error) > c_compared_characters then j.last_error
             else regexp_replace(j.last_error, '[0-9][0-9a-f.-]{3,}', '0000', 'g')
@@ -48,7 +55,7 @@ begin
           select w.*
           from unnest(v_kinds) k (job_kind)
           cross join lateral (
-            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error
+            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error, j.payload
             from mdm.aa_job j
             where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = k.job_kind
               and j.completed_at between v_after and v_before
@@ -60,14 +67,14 @@ begin
           select w.*
           from unnest(v_tenant_job_ids) t (id)
           cross join lateral (
-            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error
+            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error, j.payload
             from mdm.aa_job j
             where j.id = t.id and mdm._matches_filter(j, v_filter || '{"status": "dlq"}')
             offset 0) w
           order by completed_at desc, id desc
           limit c_rows) j) d
-      group by d.job_kind, d.tenant_id, d.error) g
-    group by g.job_kind, g.error
+      group by d.job_kind, d.task, d.tenant_id, d.error) g
+    group by g.job_kind, g.task, g.error
     order by sum(g.jobs) desc, max(g.id) desc;
 end
 $$;
@@ -76,4 +83,5 @@ comment on function mdm.group_dead_jobs(jsonb) is
   'Groups the dead jobs that match p_filter by kind and error, ignoring addresses, IDs and numbers in the error. '
   'Only the latest 10,000 matches are counted: if the groups add up to that, use completed_before for older ones. '
   'p_filter takes the keys of replay_jobs, except "all". Pass a group''s job_kind and similar_error to replay_jobs or '
-  'discard_jobs to act on it. Raises MJ005 for an invalid filter.';
+  'discard_jobs to act on it. With {"by_task": true}, each Django or Celery task has its own groups: read its name '
+  'from v_job for last_job_id, and pass that too, as task. Raises MJ005 for an invalid filter.';

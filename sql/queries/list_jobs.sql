@@ -24,7 +24,7 @@ declare
   v_limit int := coalesce(p_limit, 50);
   v_filter jsonb := mdm._parse_needs_signal(mdm._parse_filter(coalesce(p_filter, '{}'), array[
     'job_kind', 'status', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error',
-    'needs_signal']));
+    'needs_signal', 'task']));
   -- With a status but no kind, each candidate costs a read in every kind's part of the index.
   v_reads_per_job int := case
     when v_filter ->> 'status' is null or v_filter ->> 'job_kind' is not null then 1
@@ -46,6 +46,7 @@ $$;
 comment on function mdm.list_jobs(jsonb, int, jsonb) is
   'Returns up to p_limit (1 to 10,000) jobs that match p_filter. Filter keys: job_kind, status, tenant (name or ID), '
   'tenant_id (null for jobs without a tenant), completed_after, completed_before, last_error (substring), '
+  'task (the full name of a Django or Celery task; a job that is neither goes by its kind), '
   'similar_error (see group_dead_jobs) and needs_signal (true for jobs that wait for a signal). '
   'Pending jobs are listed in claim order, running jobs longest first, and '
   'completed jobs latest first; without a status, the newest job comes first. "at" is the due, claim or completion '

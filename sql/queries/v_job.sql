@@ -1,6 +1,6 @@
 -- Facts about one job that clients would otherwise have to infer from special values. Unlike the result of a released
 -- function, a view can gain columns. A grant on this view must be enough to read it, so it cannot call private
--- functions. It repeats two of base/_special_values.sql, and tests/sql/queries/test_v_job.py keeps them equal.
+-- functions. It repeats three of base/_special_values.sql, and tests/sql/queries/test_v_job.py keeps them equal.
 create or replace view mdm.v_job with (security_barrier) as
 select j.id as job_id, j.job_kind, j.tenant_id, j.status, j.priority,
   exists (select from mdm.aa_job_wait w where w.job_id = j.id and w.state = 'open') as is_waiting,
@@ -9,7 +9,11 @@ select j.id as job_id, j.job_kind, j.tenant_id, j.status, j.priority,
       then j.payload ?& '{task,id,queue,message}'
     else false
   end as is_celery_task,  -- the expression of _is_celery_task
-  j.available_at <> timestamptz '9999-12-31 00:00:00+00' as has_due_time  -- the value of _waiting_time
+  j.available_at <> timestamptz '9999-12-31 00:00:00+00' as has_due_time,  -- the value of _waiting_time
+  nullif(left(case
+    when j.job_kind like 'django.%' then j.payload ->> 'django_task'
+    when j.job_kind like 'celery:%' then j.payload ->> 'task'
+  end, 300), '') as task  -- the expression of _task_name
 from mdm.aa_job j
 where mdm.require_isolation();
 
@@ -25,3 +29,5 @@ comment on column mdm.v_job.is_celery_task is
   'Whether its payload is a Celery message. Celery then decides how often it is retried, not max_attempts.';
 comment on column mdm.v_job.has_due_time is
   'False while it waits, and if it was cancelled during a wait: its available_at is then a placeholder.';
+comment on column mdm.v_job.task is
+  'The name of its Django or Celery task, if many tasks share its kind, such as django.default or celery:mail.';

@@ -4,7 +4,8 @@ select j.id, j.job_kind, j.tenant_id, j.attempts, j.max_attempts, j.completed_at
   mdm._redact(j.payload, coalesce(k.redact, '{}'), 0) as payload,
   j.priority, j.idempotency_key, mdm._redact(j.context, coalesce(k.redact, '{}'), 0) as context,
   j.claimed_by, j.recoveries, j.created_at,
-  (select t.name from mdm.aa_tenant t where t.id = j.tenant_id) as tenant_name
+  (select t.name from mdm.aa_tenant t where t.id = j.tenant_id) as tenant_name,
+  (select v.task from mdm.v_job v where v.job_id = j.id) as task
 from mdm.aa_job j
 left join mdm.aa_job_kind k on k.job_kind = j.job_kind
 where mdm.require_isolation()
@@ -28,3 +29,4 @@ comment on column mdm.v_job_dlq.claimed_by is 'Worker of the last attempt.';
 comment on column mdm.v_job_dlq.recoveries is 'Number of times the job was recovered from an unresponsive worker.';
 comment on column mdm.v_job_dlq.created_at is 'When it was enqueued.';
 comment on column mdm.v_job_dlq.tenant_name is 'Name of the tenant.';
+comment on column mdm.v_job_dlq.task is 'Name of its Django or Celery task, if many tasks share its kind.';

@@ -17,6 +17,7 @@ PLATFORM: Final = "platform"
 LIMIT_MAX: Final = 10_000  # jobs per call
 
 Kind = Annotated[str | None, typer.Option(help="Only jobs of this kind.")]
+Task = Annotated[str | None, typer.Option(help="Only jobs of the Django or Celery task with this full name.")]
 Tenant = Annotated[
     str | None, typer.Option(help="Only jobs of this tenant (name or id), or `platform` for jobs without one.")
 ]
@@ -38,12 +39,14 @@ def make_filter(
     before: str | None = None,
     error: str | None = None,
     like: str | None = None,
+    task: str | None = None,
 ) -> dict[str, Any]:
     """Turn the options into a filter for the SQL functions; raises UsageError."""
     if error == "":
         raise UsageError("--error is empty, which would match every job: give a part of the error, or leave it out")
     given = {
         "job_kind": kind,
+        "task": task,
         "tenant": tenant if tenant != PLATFORM else None,
         "completed_after": instant(after, past=True).isoformat() if after is not None else None,
         "completed_before": instant(before, past=True).isoformat() if before is not None else None,

@@ -43,12 +43,16 @@ def show_details(
 
 
 def show_list(
-    jobs: Iterable[Any], columns: Mapping[str, str], *, as_json: bool, successors: Mapping[int, int] | None = None
+    jobs: Sequence[Any], columns: Mapping[str, str], *, as_json: bool, successors: Mapping[int, int] | None = None
 ) -> None:
-    """Print one line for each job. `columns` maps headings to fields; JSON has all fields."""
+    """Print one line for each job. `columns` maps headings to fields; JSON has all fields.
+
+    The column `task` appears only if a job has one.
+    """
     if as_json:
         show_json([job._asdict() | _continued_as(job, successors) for job in jobs])
     else:
+        columns = {head: name for head, name in columns.items() if name != "task" or any(job.task for job in jobs)}
         rows = [[_field(job, name, successors or {}) for name in columns.values()] for job in jobs]
         show(list(columns), rows, one_line=True)
 

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from jobrunner.execution.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
-from jobrunner.logs import TracedRow
+from jobrunner.logs import annotated
 
 try:
     from opentelemetry import context, propagate, trace
@@ -70,9 +70,7 @@ def call_span(call: Claim, jobs: Sequence[Claim]) -> Iterator[Callable[[Outcome]
 def _note_trace(job: Claim, span: trace.SpanContext) -> None:
     """Put the trace's ID into the job's log lines, including those that another thread writes after the span."""
     if span.is_valid:
-        row = TracedRow(*job.row)
-        row.trace_id = trace.format_trace_id(span.trace_id)
-        job.row = row
+        job.row = annotated(job.row, trace_id=trace.format_trace_id(span.trace_id))
 
 
 def _attributes(row: ClaimedRow) -> dict[str, str]:

@@ -70,9 +70,8 @@ class Recovery:
             event(logging.WARNING, "jobs_recovered", database=self._database, count=len(jobs), **counts)
             for job in jobs:
                 if job.is_blamed:
-                    event(
-                        logging.ERROR, "job_crashed", database=self._database, job_id=job.job_id, job_kind=job.job_kind
-                    )
+                    about = {"job_id": job.job_id, "job_kind": job.job_kind, "task": job.task}
+                    event(logging.ERROR, "job_crashed", database=self._database, **about)
                 if job.outcome == "dlq":
                     self._report_failure(job.job_id, job.outcome, None)
 
@@ -90,6 +89,7 @@ class Recovery:
                 "database": self._database,
                 "job_id": job_id,
                 "job_kind": job.job_kind,
+                "task": job.task,
                 "tenant_id": job.tenant_id or "-",
                 "worker_id": self._runner_id,
                 "attempt": job.attempts,

@@ -51,3 +51,8 @@ def indent_json(text: str) -> str:
         return token
 
     return JSON_TOKEN.sub(lay_out, text)
+
+
+def without_task(arguments: str) -> str:
+    """Remove the task's name from the start of a payload's preview, for a list that shows the name beside it."""
+    return re.sub(r'^\{"(django_)?task": "[^"\\]*", ', "{", arguments)

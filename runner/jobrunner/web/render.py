@@ -53,5 +53,6 @@ _pages.filters |= {
     "span": span,
     "sparkline": charts.sparkline,
     "timestamp": formats.timestamp,
+    "without_task": formats.without_task,
 }
 _pages.globals.update(exact_fields=exact_fields, link=link, status_names=STATUS_NAMES, with_children=with_children)

@@ -21,12 +21,12 @@ FIRST_SECONDS: Final = 0.08
 FURTHER_SECONDS: Final = 1.5
 AUTOMATIC_ROUNDS: Final = 8  # how often the browser continues a search that has found nothing
 TIME_KEYS: Final = ("completed_after", "completed_before")
-FILTER_KEYS: Final = ("job_kind", "status", "tenant", "tenant_id", "last_error", "similar_error", *TIME_KEYS)
+FILTER_KEYS: Final = ("job_kind", "task", "status", "tenant", "tenant_id", "last_error", "similar_error", *TIME_KEYS)
 GROUP_KEYS: Final = ("batch", "parent", "wait")
 STATE_KEYS: Final = ("delayed", "retrying", "needs_signal")
 SEARCH_KEYS: Final = ("q", "no_tenant", *GROUP_KEYS, *STATE_KEYS)  # these select jobs for lists, not bulk actions
 SCOPES: Final = {
-    "": "Keys and arguments",
+    "": "Keys, tasks and arguments",
     "idempotency_key": "Idempotency key",
     "lock_key": "Lock key",
     "payload": "Argument (name=value)",

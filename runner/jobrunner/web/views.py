@@ -154,7 +154,7 @@ def job(login: Login, fields: Fields) -> Page:
 
 
 def dead(login: Login, fields: Fields) -> Page:
-    """Dead jobs, grouped by kind and error."""
+    """Dead jobs, grouped by kind, task and error."""
     filter = search.filter_of(fields)
     groups = login.ask(operator.group_dead_jobs(filter))
     return "dead.html", {

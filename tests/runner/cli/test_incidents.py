@@ -98,3 +98,14 @@ def test_strict_doctor_fails_on_a_warning(conn, dsn):
     assert run(monitor, "doctor", "--strict")[0] == 0
     make_job(conn, "dlq")
     assert [run(monitor, "doctor", *options)[0] for options in ([], ["--strict"])] == [0, 1]
+
+
+@pytest.mark.slow
+def test_log_names_the_task_of_a_job_that_dies_with_its_runner(conn, dsn):
+    make_kind(conn, "noop")
+    make_kind(conn, "django.default", max_attempts=1)
+    job_id = enqueue(conn, "django.default", {"django_task": "wiki.index"})
+    age(conn, claim_one(conn, "django.default")["id"])
+    with jobrunner(dsn, *options(["noop"])) as command:
+        [death] = eventually(lambda: command.events("job_dead"))
+    assert f"job_id={job_id} job_kind=django.default task=wiki.index" in death

@@ -10,7 +10,18 @@ import typer
 
 from jobrunner.cli.actions import All, Outcomes, in_bulk, one_by_one
 from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, JobId, Reason, Yes, principal
-from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
+from jobrunner.cli.filters import (
+    After,
+    Before,
+    Error,
+    Kind,
+    Like,
+    Limit,
+    Task,
+    Tenant,
+    make_filter,
+    warn_of_unknown_kind,
+)
 from jobrunner.cli.job_output import say_cut, say_none, show_details, show_list
 from jobrunner.cli.output import cell
 from jobrunner.cli.session import open_session
@@ -35,6 +46,7 @@ NONE: Final = "no dead job matches"
 COLUMNS: Final = {
     "id": "id",
     "kind": "job_kind",
+    "task": "task",
     "tenant": "tenant",
     "attempts": "attempts",
     "died": "completed_at",
@@ -43,6 +55,7 @@ COLUMNS: Final = {
 GROUP_COLUMNS: Final = {
     "jobs": "jobs",
     "kind": "job_kind",
+    "task": "task",
     "tenants": "tenants",
     "last": "last_at",
     "error": "similar_error",
@@ -59,20 +72,21 @@ group = typer.Typer(rich_markup_mode=None, help="List, replay or discard the job
 @group.command("list")
 def list_jobs(
     kind: Kind = None,
+    task: Task = None,
     tenant: Tenant = None,
     after: After = None,
     before: Before = None,
     error: Error = None,
     like: Like = None,
     grouped: Annotated[
-        bool, typer.Option("--group", help="Count jobs by kind and error pattern. Pass a pattern to --like.")
+        bool, typer.Option("--group", help="Count jobs by kind, task and error pattern. Pass a pattern to --like.")
     ] = False,
     limit: Limit = 50,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
     """List dead jobs, newest first."""
-    filter = make_filter(kind, tenant, after, before, error, like)
+    filter = make_filter(kind, tenant, after, before, error, like, task)
     if grouped:
         _list_groups(filter, limit, dsn, as_json)
         return
@@ -105,6 +119,7 @@ def _add(verb: str, text: str, one: Callable[..., Call[str]], many: Callable[...
     def act(
         jobs: SomeIds = None,
         kind: Kind = None,
+        task: Task = None,
         tenant: Tenant = None,
         after: After = None,
         before: Before = None,
@@ -119,7 +134,7 @@ def _add(verb: str, text: str, one: Callable[..., Call[str]], many: Callable[...
         as_json: AsJson = False,
     ) -> None:
         audit = {"reason": reason, "actor_principal_id": principal(actor)}
-        chosen = make_filter(kind, tenant, after, before, error, like) | ({"all": True} if every else {})
+        chosen = make_filter(kind, tenant, after, before, error, like, task) | ({"all": True} if every else {})
         if jobs and chosen:
             raise UsageError("ids cannot be combined with filters: use one or the other")
         if not jobs and not chosen:
@@ -148,7 +163,7 @@ def _latest_ids(session: Session, filter: dict[str, Any], limit: int) -> list[in
 
 
 def _list_groups(filter: dict[str, Any], limit: int, dsn: str | None, as_json: bool) -> None:
-    """Show how many dead jobs there are for each kind and error pattern."""
+    """Show how many dead jobs there are for each kind, task and error pattern."""
     with open_session(dsn, "mdm_monitor") as session:
         warn_of_unknown_kind(session, filter.get("job_kind"))
         groups = session.run(group_dead_jobs(filter))

@@ -12,7 +12,18 @@ import typer
 
 from jobrunner.cli.actions import All, in_bulk
 from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, principal, seconds
-from jobrunner.cli.filters import After, Before, Error, Kind, Like, Limit, Tenant, make_filter, warn_of_unknown_kind
+from jobrunner.cli.filters import (
+    After,
+    Before,
+    Error,
+    Kind,
+    Like,
+    Limit,
+    Task,
+    Tenant,
+    make_filter,
+    warn_of_unknown_kind,
+)
 from jobrunner.cli.job_output import say_none, show_details, show_list
 from jobrunner.cli.session import open_session
 from jobrunner.cli.workflows import successors, successors_of_done
@@ -23,6 +34,7 @@ from jobrunner.errors import JobrunnerError, UsageError
 COLUMNS: Final = {
     "id": "job_id",
     "kind": "job_kind",
+    "task": "task",
     "tenant": "tenant",
     "status": "status",
     "at": "at",
@@ -39,6 +51,7 @@ group = typer.Typer(rich_markup_mode=None, help="Inspect, retry and cancel jobs.
 @group.command("list")
 def list_them(
     kind: Kind = None,
+    task: Task = None,
     status: Annotated[Status | None, typer.Option(case_sensitive=False, help="Only jobs in this state.")] = None,
     tenant: Tenant = None,
     after: After = None,
@@ -54,7 +67,7 @@ def list_them(
     needs_signal: Annotated[bool, typer.Option("--needs-signal", help="Only jobs that wait for a signal.")] = False,
 ) -> None:
     """List jobs, newest first. With --status, pending jobs are in run order and running jobs longest first."""
-    filter = make_filter(kind, tenant, after, before, error, like) | ({"status": status.value} if status else {})
+    filter = make_filter(kind, tenant, after, before, error, like, task) | ({"status": status.value} if status else {})
     filter |= {"needs_signal": True} if needs_signal else {}
     call = list_jobs(filter, limit=limit, before=page_key(next_key))
     with open_session(dsn, "mdm_monitor") as session:
@@ -115,6 +128,7 @@ def show_it(
 @group.command("cancel")
 def cancel_them(
     kind: Kind = None,
+    task: Task = None,
     status: Annotated[
         Open | None, typer.Option(case_sensitive=False, help="Only jobs in this state. Default: both.")
     ] = None,
@@ -130,7 +144,7 @@ def cancel_them(
     as_json: AsJson = False,
 ) -> None:
     """Cancel pending and running jobs by filter, after confirmation. To cancel by id, use `jobrunner cancel`."""
-    filter = _selection(make_filter(kind, tenant, error=error, like=like), every=every)
+    filter = _selection(make_filter(kind, tenant, error=error, like=like, task=task), every=every)
     filter |= {"status": status.value} if status else {}
     act = partial(stop_jobs, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
@@ -140,6 +154,7 @@ def cancel_them(
 @group.command("retry")
 def retry_them(
     kind: Kind = None,
+    task: Task = None,
     tenant: Tenant = None,
     error: Error = None,
     like: Like = None,
@@ -152,7 +167,7 @@ def retry_them(
     as_json: AsJson = False,
 ) -> None:
     """End the backoff of retrying jobs by filter, after confirmation. Other delayed jobs keep their time."""
-    filter = _selection(make_filter(kind, tenant, error=error, like=like), every=every)
+    filter = _selection(make_filter(kind, tenant, error=error, like=like, task=task), every=every)
     act = partial(retry_jobs, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
         in_bulk(session, filter, "retry", act, limit=limit, none="no retrying job matches", yes=yes, as_json=as_json)

@@ -9,7 +9,7 @@ import typer
 
 from jobrunner.cli.commands.jobs import Status, group, page_key
 from jobrunner.cli.common import AsJson, Dsn
-from jobrunner.cli.filters import Kind, Limit, Tenant, make_filter, warn_of_unknown_kind
+from jobrunner.cli.filters import Kind, Limit, Task, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none, show_list
 from jobrunner.cli.session import open_session
 from jobrunner.cli.workflows import successors_of_done
@@ -20,6 +20,7 @@ BUDGET_SECONDS: Final = 10.0
 COLUMNS: Final = {
     "id": "job_id",
     "kind": "job_kind",
+    "task": "task",
     "tenant": "tenant",
     "status": "status",
     "at": "at",
@@ -31,7 +32,7 @@ COLUMNS: Final = {
 @group.command()
 def search(
     text: Annotated[
-        str | None, typer.Argument(help="Part of an idempotency key or lock key, or a whole payload value.")
+        str | None, typer.Argument(help="Part of an idempotency key, lock key or task name, or a whole payload value.")
     ] = None,
     key: Annotated[str | None, typer.Option(help="Only jobs with this idempotency key.")] = None,
     lock_key: Annotated[str | None, typer.Option(help="Only jobs with this lock key.")] = None,
@@ -40,6 +41,7 @@ def search(
         typer.Option(metavar="NAME=VALUE", help="Only jobs with this payload field, such as order.id=7. Repeatable."),
     ] = None,
     kind: Kind = None,
+    task: Task = None,
     status: Annotated[Status | None, typer.Option(help="Only jobs in this state.")] = None,
     tenant: Tenant = None,
     limit: Limit = 50,
@@ -47,12 +49,13 @@ def search(
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Find jobs by idempotency key, lock key or payload. Redacted values never match.
+    """Find jobs by idempotency key, lock key, task or payload. Redacted values never match.
 
     A search stops after 10 seconds and prints how to continue.
     """
     terms = {"text": text, "idempotency_key": key, "lock_key": lock_key, "payload": _payload(field), "status": status}
-    filter = make_filter(kind, tenant) | {name: term for name, term in terms.items() if term is not None}
+    filter = make_filter(kind, tenant, task=task)
+    filter |= {name: term for name, term in terms.items() if term is not None}
     call = search_jobs(filter, limit=limit, before=page_key(next_key), budget_seconds=BUDGET_SECONDS)
     with open_session(dsn, "mdm_monitor") as session:
         warn_of_unknown_kind(session, kind)

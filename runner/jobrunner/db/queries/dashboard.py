@@ -95,6 +95,7 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
            date_part('epoch', duration) as duration_seconds, attempts, max_attempts, idempotency_key, lock_key,
            arguments, last_error, key,
            (select v.is_celery_task from mdm.v_job v where v.job_id = search_jobs.job_id) as is_celery_task,
+           (select v.task from mdm.v_job v where v.job_id = search_jobs.job_id) as task,
            case when status = 'done' then mdm.get_successor(job_id) end as continued_as,
            (select w.waits_for from mdm.job_wait(job_id) w where status = 'pending') as waits_for,
            status = 'pending'
@@ -109,14 +110,14 @@ def search_jobs(filter: Mapping[str, Any], *, limit: int, budget_seconds: float,
 def show_job(job_id: int) -> Call[list[Any]]:
     """Return a job, or no row. JSON stays text, because PostgreSQL accepts deeper nesting than Python can parse."""
     return Call(
-        f"""select {JOB_COLUMNS}, last_error, traceback, v.is_celery_task, v.is_waiting, v.has_due_time,
+        f"""select {JOB_COLUMNS}, last_error, traceback, v.is_celery_task, v.is_waiting, v.has_due_time, v.task,
              mdm.get_successor(job_id) as continued_as,
              date_part('epoch', coalesce(completed_at, clock_timestamp()) - claimed_at) as duration_seconds,
              left(payload::text, %(characters)s) as payload, left(result::text, %(characters)s) as result,
              left(context::text, %(characters)s) as context, left(progress ->> 'done', 50) as progress_done,
              left(progress ->> 'total', 50) as progress_total, left(progress ->> 'note', 1000) as progress_note
            from mdm.show_job(%(job_id)s)
-           left join (select is_celery_task, is_waiting, has_due_time from mdm.v_job where job_id = %(job_id)s) v
+           left join (select is_celery_task, is_waiting, has_due_time, task from mdm.v_job where job_id = %(job_id)s) v
              on true""",
         list,
         {"job_id": job_id, "characters": JSON_CHARACTERS},

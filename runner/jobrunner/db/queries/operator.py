@@ -26,7 +26,7 @@ def dead_jobs(job_ids: Sequence[int]) -> Call[list[Any]]:
     """Return those of these jobs that are dead, with their payloads, newest first."""
     return Call(
         """select id, job_kind, tenant_id, tenant_name, attempts, max_attempts, completed_at, last_error, payload,
-             priority, idempotency_key, context, claimed_by, recoveries, created_at
+             priority, idempotency_key, context, claimed_by, recoveries, created_at, task
            from mdm.v_job_dlq
            where id = any (%(job_ids)s::bigint[])
            order by completed_at desc, id desc""",
@@ -37,9 +37,10 @@ def dead_jobs(job_ids: Sequence[int]) -> Call[list[Any]]:
 
 
 def group_dead_jobs(filter: Mapping[str, Any]) -> Call[list[Any]]:
-    """Count the dead jobs by kind and error pattern. A group's job_kind and similar_error can be used as a filter."""
-    columns = "jobs, job_kind, similar_error, tenants, first_at, last_at, last_job_id"
-    return function_call("group_dead_jobs", list, columns, filter=Jsonb(filter))
+    """Count the dead jobs by kind, task and error pattern. These three fields of a group can be used as a filter."""
+    columns = """jobs, job_kind, similar_error, tenants, first_at, last_at, last_job_id,
+        (select v.task from mdm.v_job v where v.job_id = last_job_id) as task"""
+    return function_call("group_dead_jobs", list, columns, filter=Jsonb({**filter, "by_task": True}))
 
 
 def uncounted_before(groups: Sequence[Any]) -> str | None:
@@ -65,7 +66,8 @@ def list_jobs(filter: Mapping[str, Any], *, limit: int, before: Any = None) -> C
         list,
         """job_id, job_kind, tenant_id, tenant_name, status, nullif(at, 'infinity') at, attempts, max_attempts,
            last_error, key, status = 'pending'
-             and (select v.is_waiting from mdm.v_job v where v.job_id = list_jobs.job_id) as is_waiting""",
+             and (select v.is_waiting from mdm.v_job v where v.job_id = list_jobs.job_id) as is_waiting,
+           (select v.task from mdm.v_job v where v.job_id = list_jobs.job_id) as task""",
         filter=Jsonb(filter),
         limit=limit,
         before=None if before is None else Jsonb(before),
@@ -75,7 +77,8 @@ def list_jobs(filter: Mapping[str, Any], *, limit: int, before: Any = None) -> C
 def show_job(*, job_id: int) -> Call[list[Any]]:
     """Return a job with all its details; no row when there is no such job."""
     columns = f"""{JOB_COLUMNS}, context, payload, last_error, progress, result, errors, traceback,
-        (select v.has_due_time from mdm.v_job v where v.job_id = show_job.job_id) as has_due_time"""
+        (select v.has_due_time from mdm.v_job v where v.job_id = show_job.job_id) as has_due_time,
+        (select v.task from mdm.v_job v where v.job_id = show_job.job_id) as task"""
     return function_call("show_job", list, columns, job_id=job_id)
 
 

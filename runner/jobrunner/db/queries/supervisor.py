@@ -15,7 +15,9 @@ def recover_runner(runner_id: str, *, crashed: bool) -> Call[list[Any]]:
 
 def recover_crash(runner_id: str) -> Call[list[Any]]:
     """Recover the jobs of a child that has crashed, and delay the one that is to blame."""
-    return function_call("recover_crash", list, "job_id, job_kind, outcome, is_blamed", worker_id=runner_id)
+    columns = """job_id, job_kind, outcome, is_blamed,
+        (select v.task from mdm.v_job v where v.job_id = recover_crash.job_id and is_blamed) as task"""
+    return function_call("recover_crash", list, columns, worker_id=runner_id)
 
 
 def fail_job(job_id: int, lease_no: int, *, error: str) -> Call[list[Any]]:
@@ -26,7 +28,9 @@ def fail_job(job_id: int, lease_no: int, *, error: str) -> Call[list[Any]]:
 
 def describe_job(job_id: int) -> Call[list[Any]]:
     """Return what a log line says about a job, or no row if it is gone."""
-    return function_call("get_job", list, "job_kind, tenant_id::text, attempts, last_error", job_id=job_id)
+    columns = """job_kind, tenant_id::text, attempts, last_error,
+        (select v.task from mdm.v_job v where v.job_id = %(job_id)s) as task"""
+    return function_call("get_job", list, columns, job_id=job_id)
 
 
 def revoked_leases(job_ids: Sequence[int], lease_nos: Sequence[int]) -> Call[set[int]]:

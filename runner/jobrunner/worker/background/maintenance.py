@@ -91,6 +91,7 @@ class Maintenance(Service):
             fields = {
                 "job_id": job_id,
                 "job_kind": job.job_kind,
+                "task": job.task,
                 "tenant_id": job.tenant_id or "-",
                 "attempt": job.attempts,
             }
