@@ -45,8 +45,7 @@ begin
       select d.job_kind, d.task, d.tenant_id, mdm._error_fingerprint(d.error) as error, count(*) as jobs,
         min(d.completed_at) as first_at, max(d.completed_at) as last_at, max(d.id) as id
       from (
-        select j.id, j.job_kind, j.tenant_id, j.completed_at,
-          case when v_by_task then mdm._task_name(j.job_kind, j.payload) end as task,
+        select j.id, j.job_kind, j.tenant_id, j.completed_at, j.task,
           -- _error_fingerprint is slow, so first merge errors that differ only in long numbers, which it masks anyway.
           case when length(j.last_error) > c_compared_characters then j.last_error
             else regexp_replace(j.last_error, '[0-9][0-9a-f.-]{3,}', '0000', 'g')
@@ -55,7 +54,8 @@ begin
           select w.*
           from unnest(v_kinds) k (job_kind)
           cross join lateral (
-            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error, j.payload
+            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error,
+              case when v_by_task then mdm._task_name(j.job_kind, j.payload) end as task
             from mdm.aa_job j
             where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = k.job_kind
               and j.completed_at between v_after and v_before
@@ -67,7 +67,8 @@ begin
           select w.*
           from unnest(v_tenant_job_ids) t (id)
           cross join lateral (
-            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error, j.payload
+            select j.id, j.job_kind, j.tenant_id, j.completed_at, j.last_error,
+              case when v_by_task then mdm._task_name(j.job_kind, j.payload) end as task
             from mdm.aa_job j
             where j.id = t.id and mdm._matches_filter(j, v_filter || '{"status": "dlq"}')
             offset 0) w

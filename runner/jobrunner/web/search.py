@@ -26,7 +26,7 @@ GROUP_KEYS: Final = ("batch", "parent", "wait")
 STATE_KEYS: Final = ("delayed", "retrying", "needs_signal")
 SEARCH_KEYS: Final = ("q", "no_tenant", *GROUP_KEYS, *STATE_KEYS)  # these select jobs for lists, not bulk actions
 SCOPES: Final = {
-    "": "Keys, tasks and arguments",
+    "": "Task, key or value",
     "idempotency_key": "Idempotency key",
     "lock_key": "Lock key",
     "payload": "Argument (name=value)",
