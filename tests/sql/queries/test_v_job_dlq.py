@@ -28,6 +28,7 @@ def test_v_job_dlq_shows_what_an_admin_needs(conn: Connection) -> None:
     )
     [shown] = dlq(conn)
     assert shown.pop("tenant_name") == "Acme"
+    assert shown.pop("task") is None
     assert shown == {name: row[name] for name in shown}
     assert {"id", "job_kind", "tenant_id", "last_error", "payload", "attempts", "completed_at"} <= set(shown)
 

@@ -71,7 +71,7 @@ class Tasks:
         nothing = tasks.export.enqueue(0)
         self.run_jobs()
         large.refresh()
-        for result in (large, copy.copy(large), tasks.export.get_result(large.id)):
+        for result in (large, copy.deepcopy(large), tasks.export.get_result(large.id)):
             assert (result.status, result.errors) == ("SUCCESSFUL", [])
             with self.assertRaisesRegex(ValueError, "was not stored: the result has 70002 bytes"):
                 _ = result.return_value
