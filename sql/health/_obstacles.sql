@@ -64,6 +64,32 @@ $$;
 comment on function mdm._describe_silent_holder(bigint[]) is
   'Says which of these holders of a lock key or limit belongs to a runner that has vanished. NULL = none. Private.';
 
+-- A job keeps its lock key and slots after its lease while its handler has not stopped: see _holds.sql.
+create or replace function mdm._describe_hold(p_job_ids bigint[], p_what text)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select format('job %s %s %s until its handler has stopped or its runner is gone', h.job_id,
+      case
+        when coalesce((select j.status = 'failed' from mdm.aa_job j where j.id = h.job_id), true)
+          then 'was cancelled, and keeps'
+        else 'has had an attempt cut off, which keeps'
+      end, p_what)
+    from mdm.aa_job_hold h
+    where h.job_id = any (p_job_ids)
+      and (select j.status = 'running' from mdm.aa_job j where j.id = h.job_id) is not true
+    order by h.job_id
+    limit 1);
+end
+$$;
+
+comment on function mdm._describe_hold(bigint[], text) is
+  'Says which of these holders of a lock key or limit is no longer running. NULL = none. Private.';
+
 create or replace function mdm._limit_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
 language plpgsql
@@ -82,7 +108,11 @@ begin
         when l.running < l.max_running
           then concat('jobs that wait for the same lock key or limit go first', ', starting with job ' || n.id)
         when l.scope = 'key' and l.running = 1
-          then format('job %s runs with the lock key %s', h.longest_id, p_job.lock_key)
+          then coalesce(mdm._describe_hold(h.ids, 'the lock key ' || p_job.lock_key),
+            format('job %s runs with the lock key %s', h.longest_id, p_job.lock_key))
+        when l.scope = 'key' and mdm._describe_hold(h.ids, '') is not null
+          then format('%s jobs hold the lock key %s; max_running_per_lock_key allows %s',
+            l.running, p_job.lock_key, l.max_running)
         when l.scope = 'key'
           then format('%s jobs run with the lock key %s, the longest being job %s; max_running_per_lock_key allows %s',
             l.running, p_job.lock_key, h.longest_id, l.max_running)
@@ -90,7 +120,9 @@ begin
           case l.scope when 'tenant' then 'its tenant in ' end, l.owner, l.max_running)
         when l.scope = 'kind' then format('max_running of its kind is %s', l.max_running)
         else format('max_running of its tenant and kind is %s', l.max_running)
-      end || concat('; ' || case when h.old_ids is not null then mdm._describe_silent_holder(h.old_ids) end),
+      end || concat(
+        '; ' || case when l.scope <> 'key' or l.running > 1 then mdm._describe_hold(h.ids, 'its slot') end,
+        '; ' || case when h.old_ids is not null then mdm._describe_silent_holder(h.old_ids) end),
       coalesce(h.longest_id, n.id),
       case when l.max_running > 0 and h.longest_id is null then clock_timestamp() else h.newest_at end
     from (
@@ -100,6 +132,7 @@ begin
       offset 0) l
     cross join lateral (
       select (array_agg(s.id order by s.since, s.id))[1] as longest_id, max(s.since) as newest_at,
+        array_agg(s.id) as ids,
         array_agg(s.id) filter (where s.since < clock_timestamp() - mdm._gone_after()) as old_ids
       from mdm._slot_holders(p_job, l.scope, mdm._members_of(l.owner)) s
       where l.running >= l.max_running and l.max_running > 0) h

@@ -157,6 +157,27 @@ def test_cancelled_handler_that_ran_alone_keeps_the_whole_key(conn):
     assert take(conn) == []
 
 
+@pytest.mark.parametrize(
+    ("kind", "slots", "expected"),
+    [
+        (ALONE, 1, "job {} was cancelled, and keeps the lock key k"),
+        (
+            THREE,
+            3,
+            "3 jobs hold the lock key k; max_running_per_lock_key allows 3; job {} was cancelled, and keeps its slot",
+        ),
+    ],
+)
+def test_explanation_does_not_say_that_a_cancelled_job_runs(conn, kind, slots, expected):
+    serve(conn)
+    conn.execute("select mdm.sync_holds('w1', '{}')")
+    jobs = line(conn, *[kind] * (slots + 1))
+    take(conn)
+    call(conn, "stop_job", job_id=jobs[0])
+    detail = expected.format(jobs[0]) + " until its handler has stopped or its runner is gone"
+    assert reasons(conn, jobs[-1]) == {"lock key taken": detail}
+
+
 def test_raised_limit_starts_parked_jobs(conn):
     jobs = line(conn, *[ALONE] * 5)
     take(conn)
