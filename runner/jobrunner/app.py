@@ -600,7 +600,8 @@ class Jobs(Mapping[str, Handler]):
     ) -> Any:
         """Replay a dead or cancelled job when you commit. It keeps its ID and steps, and gets all its attempts again.
 
-        Return False if the job does not exist or has another status, or if a newer job has its idempotency key.
+        Return False if the job does not exist or has another status, if a newer job has its idempotency key, or if a
+        workflow could overlap another run of a schedule with `overlap=False`.
 
         Args:
             transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.

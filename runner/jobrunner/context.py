@@ -310,9 +310,10 @@ class Context(Protocol):
     def continue_with(self, job: Mapping[str, Any]) -> None:
         """Continue this workflow in a new job without a history, which is enqueued when this one is done.
 
-        The new job has the same tenant and, unless you give it others, the same key, lock key and priority. The
-        context, waiting parents, a schedule, own signals and cancellation follow it. The call is not awaited.
-        It must come before `finish()`.
+        The new job has the same tenant and, unless you give it others, the same key, lock key and priority. In
+        another kind, it goes without the key if other work that is not done has that key there. The context, waiting
+        parents, a schedule, own signals and cancellation follow it. The call is not awaited. It must come before
+        `finish()`.
 
         Args:
             job: A job from `Kind.new`.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import builtins
 import json
+import logging
 import re
 import sys
 from collections.abc import Collection, Coroutine, Mapping
@@ -87,6 +88,8 @@ class Schedules:
     ) -> Any:
         """Create or replace a schedule when you commit, and return its `ScheduleStatus`. A paused one stays paused.
 
+        A timing that is valid but rarely meant, such as "1d" with a time zone, gets a warning in the log.
+
         Args:
             *args: The connection or session. The name, of up to 200 bytes. A cron expression, a shorthand such as
                 "@daily", or an interval. Then the job to enqueue, from `Kind.new`, which can have the options
@@ -95,8 +98,7 @@ class Schedules:
             timezone: The time zone of the cron expression.
             min_interval: Refuse an expression that has any two runs closer together than this.
             strict: Refuse a step that is larger than its field, such as `*/90` for the minutes, which runs hourly.
-            overlap: If false, skip a run while the previous job is pending or running. The job must then have no
-                lock key.
+            overlap: If false, skip a run while another one is unfinished. The job must then have no lock key.
             missed: What to do about runs missed while no runner served the kind: "once", "all" or "skip".
 
         Raises:
@@ -166,8 +168,8 @@ class Schedules:
     def run(self, *args: Any, tenant_id: UUID | str | None = None) -> Any:
         """Start an extra run when you commit, and return its job's ID, or None if there is no such schedule.
 
-        The next scheduled time stays, and a paused schedule runs too. If the schedule has `overlap=False` and its
-        previous job has not finished, nothing is enqueued, and you get the ID of that job.
+        The next scheduled time stays, and a paused schedule runs too. If the schedule has `overlap=False` and any
+        of its runs has not finished, nothing is enqueued, and you get the ID of that run's job.
 
         Raises:
             PermissionError: The login lacks `execute` on `mdm.run_app_schedule`.
@@ -348,7 +350,11 @@ def _answer(rows: list[str]) -> Any:
 
 
 def _read_schedule(rows: list[str]) -> Any:
-    return load(ScheduleStatus, _answer(rows)["schedule"])
+    answer = _answer(rows)
+    for warning in answer.get("warnings", ()):
+        # Plain text, because the application's log handlers would not show the fields of an event.
+        logging.getLogger("jobrunner").warning("schedule %r: %s", answer["schedule"]["name"], warning)
+    return load(ScheduleStatus, answer["schedule"])
 
 
 def _read_list(rows: list[str]) -> list[ScheduleStatus]:

@@ -59,40 +59,7 @@ $$;
 comment on function mdm._lock_latest_job(bigint) is
   'Locks the latest job of a workflow, and returns its ID, or p_job_id if that job is gone. Private.';
 
--- Locks up to p_limit dead jobs for replay_jobs and discard_jobs, in id order. Locked rows are skipped, so that two
--- administrators do not wait for each other.
-create or replace function mdm._lock_dead(p_filter jsonb, p_limit int, p_is_superseded boolean)
-returns setof mdm.aa_job
-language plpgsql
-set enable_seqscan = off
-set jit = off
-as $$
-declare
-  v_filter jsonb := mdm._parse_bulk_filter(p_filter, array[
-    'job_kind', 'tenant', 'tenant_id', 'completed_after', 'completed_before', 'last_error', 'similar_error', 'task']);
-begin
-  perform mdm._check_limit(p_limit);
-
-  return query
-    select j.*
-    from mdm.aa_job j
-    where j.id = any (array(select f.id from mdm.find_jobs('dlq') f (id)))
-      and j.status = 'dlq'
-      and case
-        when mdm._matches_filter(j, v_filter)
-          then p_is_superseded is null or p_is_superseded = (mdm._superseding_job(j) is not null)
-      end
-    order by j.id
-    limit p_limit
-    for update skip locked;
-end
-$$;
-
-comment on function mdm._lock_dead(jsonb, int, boolean) is
-  'Locks the dead jobs that match a filter and p_is_superseded (NULL for either), skipping locked ones. Raises MJ005 '
-  'for an invalid filter and MJ006 for an empty one. Private.';
-
--- Makes a locked dead or cancelled job pending again. The caller has checked that no newer job has the same key.
+-- Makes a locked dead or cancelled job pending again. The caller has checked _is_replayable.
 create or replace function mdm._replay_locked(p_job mdm.aa_job, p_reason text, p_actor_principal_id uuid)
 returns void
 language plpgsql
@@ -119,6 +86,7 @@ begin
   -- The job is pending by now, which ends the recursion if it is part of a cycle.
   perform mdm._repeat_last_wait(p_job.id, p_reason, p_actor_principal_id);
   perform mdm._restart_expiry(p_job.id);
+  perform mdm._note_replayed_run(p_job);
   if p_job.lock_key is not null then  -- a callback that waits for its batch again no longer blocks a strict key
     perform mdm._request_wake_ups(array[p_job.id]);
   end if;

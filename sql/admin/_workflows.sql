@@ -19,7 +19,8 @@ begin
       select a.child_id from mdm.aa_job_wait_item a where a.job_id = d.id and a.wait_no > 0 offset 0) i
     cross join lateral (
       select j.id, j.idempotency_key, j.status, j.completed_at from mdm.aa_job j where j.id = i.child_id offset 0) c
-    where c.idempotency_key is null)
+    where c.idempotency_key is null
+      and mdm._dropped_key(c.id) is null)
   select array_agg(d.id) into v_ids from descendant d where d.is_unfinished;
   return v_ids;
 end
@@ -47,7 +48,8 @@ $$;
 comment on function mdm._lock_descendants(bigint[]) is
   'Locks the unfinished jobs that cancelling these locked jobs would cancel too. Private.';
 
--- A child with an idempotency key may be shared, so it stays. So do the members of a batch.
+-- A child with an idempotency key may be shared, so it stays, even if its successor has had to drop that key. So do the
+-- members of a batch.
 create or replace function mdm._cancel_children(p_job_id bigint, p_actor_principal_id uuid)
 returns void
 language plpgsql
@@ -77,6 +79,7 @@ begin
     where j.id = any (array(select i.child_id from mdm.aa_job_wait_item i where i.job_id = p_job_id and i.wait_no > 0))
       and (j.idempotency_key is null and (j.completed_at is null or mdm._is_workflow(j.id)
         or (j.status = 'dlq' and mdm._needs_repair(j.id)))) is true
+      and mdm._dropped_key(j.id) is null
     order by j.id
     for update) c;
   perform mdm._stop_locked(
@@ -140,17 +143,30 @@ $$;
 comment on function mdm._superseding_job(mdm.aa_job) is
   'Returns a newer job that has taken over the idempotency key of this job or of its workflow, or NULL. Private.';
 
+-- p_chosen_run_id is as in _overlapping_run.
+create or replace function mdm._refuses_replay(p_job mdm.aa_job, p_chosen_run_id bigint)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select mdm._superseding_job(p_job) is not null or mdm._overlapping_run(p_job, p_chosen_run_id) is not null;
+$$;
+
+comment on function mdm._refuses_replay(mdm.aa_job, bigint) is
+  'Returns whether a newer job has superseded this one, or it could overlap another run of its schedule. Private.';
+
 create or replace function mdm._is_replayable(p_job mdm.aa_job)
 returns boolean
 language sql
 stable
 parallel safe
 as $$
-  select p_job.status in ('dlq', 'failed') and mdm._superseding_job(p_job) is null;
+  select p_job.status in ('dlq', 'failed') and not mdm._refuses_replay(p_job, null);
 $$;
 
 comment on function mdm._is_replayable(mdm.aa_job) is
-  'Returns whether a job is dead or cancelled, and no newer job has superseded it. Private.';
+  'Returns whether a job is dead or cancelled, and no other job forbids its replay. Private.';
 
 create or replace function mdm._replayed_descendants(p_job_ids bigint[])
 returns bigint[]

@@ -13,7 +13,7 @@ set enable_seqscan = off
 set jit = off
 as $$
 declare
-  v_ids bigint[] := array(select j.id from mdm._lock_dead(p_filter, coalesce(p_limit, 1000), null) j);
+  v_ids bigint[] := mdm._lock_for_discard(p_filter, coalesce(p_limit, 1000));
 begin
   perform mdm.require_isolation();
   if not coalesce(p_dry_run, true) then

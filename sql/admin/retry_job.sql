@@ -16,6 +16,7 @@ begin
   if (select j.status in ('dlq', 'failed') from mdm.aa_job j where j.id = v_job_id) is not true then
     return false;
   end if;
+  perform mdm._lock_schedule_of_run(v_job_id);
   v_job_id := mdm._lock_latest_job(p_job_id);
   if (select mdm._is_replayable(j) from mdm.aa_job j where j.id = v_job_id) is not true then
     return false;
@@ -27,5 +28,6 @@ $$;
 
 comment on function mdm.retry_job(bigint, text) is
   'Replays a dead or cancelled job, as replay_job does, and returns true. Returns false if the job has another status, '
-  'does not exist or belongs to a tenant that the login cannot see, or if a newer job has its idempotency key. If the '
-  'job has continued in another, that one is replayed. To skip the delay of a pending job, use run_job_now instead.';
+  'does not exist or belongs to a tenant that the login cannot see, if a newer job has its idempotency key, or if a '
+  'workflow could overlap another run of a schedule without overlap. If the job has continued in another, that one is '
+  'replayed. To skip the delay of a pending job, use run_job_now instead.';

@@ -39,6 +39,55 @@ comment on function mdm._latest_job(bigint) is
   'Returns the latest job in which the workflow of a job has continued, or else that job. It may have been deleted. '
   'Private.';
 
+-- Such a job has no key of its own, but its workflow does. So it may have several parents, and passes the key on.
+create or replace function mdm._dropped_key(p_job_id bigint)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select s.value #>> '{}' from mdm.aa_job_step s where s.job_id = p_job_id and s.name = 'jobrunner.dropped_key');
+end
+$$;
+
+comment on function mdm._dropped_key(bigint) is
+  'Returns the idempotency key that a successor could not inherit because another workflow held it, or NULL. Private.';
+
+create or replace function mdm._schedule_lock_key(p_name text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select 'schedule:' || p_name;
+$$;
+
+comment on function mdm._schedule_lock_key(text) is
+  'Returns the lock key that a schedule without overlap gives to its jobs. Private.';
+
+-- The lock key names the schedule. continue_job saves the name in a step for a successor that has another lock key.
+create or replace function mdm._schedule_name_of(p_job mdm.aa_job)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_prefix constant text := mdm._schedule_lock_key('');
+begin
+  if starts_with(p_job.lock_key, c_prefix) then
+    return substr(p_job.lock_key, length(c_prefix) + 1);
+  end if;
+  return (
+    select s.value #>> '{}' from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.schedule');
+end
+$$;
+
+comment on function mdm._schedule_name_of(mdm.aa_job) is
+  'Returns the name of the schedule without overlap whose run this job is or continues, or NULL. Private.';
+
 create or replace function mdm._own_signal_key(p_job_id bigint, p_name text)
 returns text
 language plpgsql

@@ -79,8 +79,25 @@ $$;
 comment on function mdm._note_ends(bigint[]) is
   'Has resolve_waits check the jobs that wait for these, which have just ended. Private.';
 
--- A wait can join a job with an idempotency key at any time, so it may commit unseen by the transaction that ends the
--- job. This event names the job, so its waiters are looked up later, and it repeats for as long as the job is running.
+-- An idempotency key leads to its job, and from there to the job's successors. So a wait can join those at any time.
+-- Inlined.
+create or replace function mdm._joinable_job(p_job_id bigint)
+returns setof mdm.aa_job
+language sql
+stable
+parallel safe
+as $$
+  select j.*
+  from (select a.* from mdm.aa_job a where a.id = p_job_id offset 0) j
+  where j.idempotency_key is not null
+    or (select true from mdm.aa_job_continuation c where c.job_id = j.id);
+$$;
+
+comment on function mdm._joinable_job(bigint) is
+  'Returns a job if it has an idempotency key or is a successor, and otherwise no row. Private.';
+
+-- A wait that joins an existing job may commit unseen by the transaction that ends the job. This event names the job,
+-- so its waiters are looked up later, and it repeats for as long as the job is running.
 -- Waits add it because a completion does no extra work. A pending job is not watched, so ending one adds it too.
 create or replace function mdm._watch_shared(p_job_ids bigint[])
 returns void
@@ -93,14 +110,13 @@ begin
   insert into mdm.aa_job_wait_event (due_at, tenant_id, child_id)
   select clock_timestamp() + interval '1 second', j.tenant_id, j.id
   from unnest(p_job_ids) g (id)
-  cross join lateral (select a.id, a.tenant_id, a.idempotency_key from mdm.aa_job a where a.id = g.id offset 0) j
-  where j.idempotency_key is not null;
+  cross join lateral mdm._joinable_job(g.id) j;
 end
 $$;
 
 comment on function mdm._watch_shared(bigint[]) is
-  'Has resolve_waits check the waits for those of these jobs that have an idempotency key, in a second or once they '
-  'stop running. Private.';
+  'Has resolve_waits check the waits for those of these jobs that a wait can join, in a second or once they stop '
+  'running. Private.';
 
 -- A done job has an error only if a newer job with its idempotency key has superseded it. Inlined.
 create or replace function mdm._is_superseded(p_job mdm.aa_job)
@@ -115,8 +131,36 @@ $$;
 comment on function mdm._is_superseded(mdm.aa_job) is
   'Returns whether a job is done without having done its work. Private.';
 
--- The newer job does the work, so a workflow waits for that one instead. A batch counts the old one as done.
--- Claims call this, so it skips locked items. A wait follows its own before it closes, and passes its job for that.
+-- The one rule for which job a wait follows. If the child has continued, that is the latest job of its workflow. If
+-- the child is superseded, the newer job does the work, so a workflow waits for that one and its successors instead. A
+-- batch counts a superseded member as done. Inlined.
+create or replace function mdm._job_to_follow(p_child_id bigint)
+returns table (id bigint, is_for_batches boolean)
+language sql
+stable
+parallel safe
+as $$
+  select f.id, f.is_for_batches
+  from (
+    select not mdm._is_superseded(j) as is_for_batches,
+      mdm._latest_job(case
+        when mdm._is_superseded(j) then (
+          select n.o_id
+          from mdm._newest_of_key(j.tenant_id, j.job_kind, j.idempotency_key) n
+          where n.o_key_no > j.key_no)
+        else j.id
+      end) as id
+    from mdm._joinable_job(p_child_id) j
+    offset 0) f
+  where f.id <> p_child_id;
+$$;
+
+comment on function mdm._job_to_follow(bigint) is
+  'Returns the job that takes the place of a child in the waits for it, if there is one. Private.';
+
+-- Claims call this, so it skips locked items. It may also race with the successor's own continue_job. Neither does
+-- harm, because it is called again before a wait closes, and before a child is deleted. A wait that is about to close
+-- passes its job as p_waiter_id, and then skips none of its items.
 create or replace function mdm._follow_successors(p_child_ids bigint[], p_waiter_id bigint)
 returns int
 language plpgsql
@@ -129,17 +173,14 @@ declare
   v_count int := 0;
 begin
   for v_old in
-    select j.id, n.o_id as successor_id
-    from mdm.aa_job j
-    cross join lateral mdm._newest_of_key(j.tenant_id, j.job_kind, j.idempotency_key) n
-    where j.id = any (p_child_ids)
-      and mdm._is_superseded(j) is true
-      and n.o_key_no > j.key_no
+    select c.id, f.id as successor_id, f.is_for_batches
+    from unnest(p_child_ids) c (id)
+    cross join lateral mdm._job_to_follow(c.id) f
   loop
     update mdm.aa_job_wait_item i
     set child_id = v_old.successor_id
     where i.child_id = v_old.id
-      and (i.wait_no > 0 and (i.job_id = p_waiter_id or i.ctid = any (array(
+      and ((i.wait_no > 0 or v_old.is_for_batches) and (i.job_id = p_waiter_id or i.ctid = any (array(
         select l.ctid
         from mdm.aa_job_wait_item l
         where l.child_id = v_old.id
@@ -155,4 +196,4 @@ end
 $$;
 
 comment on function mdm._follow_successors(bigint[], bigint) is
-  'Points the workflows that wait for superseded jobs at their successors. Returns for how many it did. Private.';
+  'Points the waits for these children at the jobs that _job_to_follow names. Returns for how many it did. Private.';

@@ -106,6 +106,7 @@ parallel safe
 as $$
 declare
   v_newer_id bigint;
+  v_open_id bigint;
   v_needs_repair boolean;
 begin
   return query select 'parent dead'::text, p.detail, p.parent_id from mdm._dead_parent(p_job.id, p_sorted_ids) p;
@@ -113,9 +114,15 @@ begin
     return;
   end if;
   v_newer_id := mdm._superseding_job(p_job);
-  if v_newer_id is not null then
+  v_open_id := mdm._overlapping_run(p_job, null);
+  if v_newer_id is not null or v_open_id is not null then
     reason := 'superseded';
-    detail := format('it cannot be replayed, because the newer job %s has taken over its idempotency key', v_newer_id);
+    detail := case
+      when v_newer_id is not null
+        then format('it cannot be replayed, because the newer job %s has taken over its idempotency key', v_newer_id)
+      else format('it cannot be replayed until job %s has finished, because the runs of schedule %s may not overlap',
+        v_open_id, mdm._schedule_name_of(p_job))
+    end;
     return next;
     return;
   end if;

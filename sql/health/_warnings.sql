@@ -453,7 +453,7 @@ declare
 begin
   return query
     with candidate as materialized (
-      select s.name, s.job_kind, s.tenant_id, s.cron, s.timezone, s.last_at, s.last_job_id,
+      select s.name, s.job_kind, s.tenant_id, s.cron, s.timezone, s.last_at, s.last_job_id, s as schedule,
         v_now - k.warn_after as warn_before
       from mdm.aa_job_schedule s
       join mdm.aa_job_kind k on k.job_kind = s.job_kind
@@ -478,7 +478,7 @@ begin
             else 'has not started'
           end as state
         from candidate c
-        cross join lateral mdm._latest_job(c.last_job_id) l (id)
+        cross join lateral mdm._open_run(c.schedule) l (id)
         cross join lateral (
           select a.id, a.status, a.attempts, mdm.next_time(c.cron, c.timezone, r.ran_at) as skipped_at
           from mdm.aa_job a

@@ -41,13 +41,40 @@ comment on function mdm._oversized_step_field(text) is
   'Returns the position of the first field of a valid expression whose step exceeds the field''s range, such as */90 '
   'for minutes; otherwise NULL. Private.';
 
--- Validates the timing of a schedule. Legal forms that rarely mean what was intended get a warning.
+create or replace function mdm._timing_warnings(p_cron text, p_timezone text)
+returns table (message text, hint text)
+language plpgsql
+as $$
+begin
+  if mdm._oversized_step_field(p_cron) is not null then
+    message := format('a step in %L is larger than its field, so only the first value matches', p_cron);
+    hint := 'To run every 90 minutes or every 36 hours, use an interval: 90m or 36h.';
+    return next;
+  end if;
+  if upper(p_timezone) <> 'UTC' and mdm._schedule_interval(p_cron) > interval '1 hour' then
+    message := format('the interval %L is aligned to UTC, not to %s', p_cron, p_timezone);
+    hint := 'To run at a local time of day, use a cron expression.';
+    return next;
+  elsif p_timezone ~* 'GMT[+-][1-9]' then
+    message := format('the time zone %s means UTC%s', p_timezone,
+      translate(split_part(upper(p_timezone), 'GMT', 2), '+-', '-+'));
+    hint := 'Use a zone name such as Europe/Berlin.';
+    return next;
+  end if;
+end
+$$;
+
+comment on function mdm._timing_warnings(text, text) is
+  'Returns a warning for each part of a valid timing that rarely means what was intended. Private.';
+
+-- Validates the timing of a schedule, and raises its warnings.
 create or replace function mdm._check_schedule(p_cron text, p_timezone text, p_missed text)
 returns timestamptz
 language plpgsql
 as $$
 declare
   v_next_at timestamptz;
+  v_warning record;
 begin
   if coalesce(p_missed, '') not in ('once', 'all', 'skip') then
     perform mdm._raise('MJ005', format('p_missed is %L', left(p_missed, 50)), null, 'Use once, all or skip.');
@@ -57,19 +84,9 @@ begin
       'Use a zone name such as Europe/Berlin.');
   end if;
   v_next_at := mdm.next_time(p_cron, p_timezone);
-
-  if mdm._oversized_step_field(p_cron) is not null then
-    raise warning 'a step in % is larger than its field, so only the first value matches', quote_literal(p_cron)
-      using errcode = '01000', hint = 'To run every 90 minutes or every 36 hours, use an interval: 90m or 36h.';
-  end if;
-  if upper(p_timezone) <> 'UTC' and mdm._schedule_interval(p_cron) > interval '1 hour' then
-    raise warning 'the interval % is aligned to UTC, not to %', quote_literal(p_cron), p_timezone
-      using errcode = '01000', hint = 'To run at a local time of day, use a cron expression.';
-  elsif p_timezone ~* 'GMT[+-][1-9]' then
-    raise warning 'the time zone % means UTC%', p_timezone,
-      translate(split_part(upper(p_timezone), 'GMT', 2), '+-', '-+')
-      using errcode = '01000', hint = 'Use a zone name such as Europe/Berlin.';
-  end if;
+  for v_warning in select w.message, w.hint from mdm._timing_warnings(p_cron, p_timezone) w loop
+    raise warning '%', v_warning.message using errcode = '01000', hint = v_warning.hint;
+  end loop;
   return v_next_at;
 end
 $$;

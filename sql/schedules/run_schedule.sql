@@ -12,18 +12,17 @@ set jit = off
 as $$
 declare
   v_schedule mdm.aa_job_schedule := mdm._lock_schedule(p_name, p_tenant_id);
-  v_job_id bigint := mdm._run_schedule_now(v_schedule, p_actor_principal_id);
+  v_run record := mdm._start_extra_run(v_schedule, p_actor_principal_id);
 begin
-  if v_job_id is null then
-    perform mdm._raise('MJ004',
-      format('job %s of schedule %L has not finished', mdm._latest_job(v_schedule.last_job_id), p_name),
+  if not v_run.o_is_new then
+    perform mdm._raise('MJ004', format('job %s of schedule %L has not finished', v_run.o_job_id, p_name),
       'The schedule does not allow overlapping runs.', 'Wait for that job, or cancel it with mdm.stop_job.');
   end if;
-  return v_job_id;
+  return v_run.o_job_id;
 end
 $$;
 
 comment on function mdm.run_schedule(text, uuid, uuid) is
   'Enqueues a job for the schedule now, even if it is paused, and returns the job id. Audited as '
-  'job_schedule_changed with run_now. Errors: MJ003 its kind is disabled; MJ004 overlap is false and the previous '
-  'job is still open; MJ005 no such schedule.';
+  'job_schedule_changed with run_now. Errors: MJ003 its kind is disabled; MJ004 overlap is false and another run '
+  'is still open; MJ005 no such schedule.';

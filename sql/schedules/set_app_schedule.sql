@@ -72,7 +72,11 @@ begin
   if v_schedule.from_app is not true then
     return mdm._form_problem('name', format('The name %L is reserved.', p_name), 'Choose another one.');
   end if;
-  return jsonb_build_object('schedule', mdm._describe_schedule(v_schedule));
+  -- Most drivers hide the warnings that the server raises, so they are returned too.
+  return jsonb_build_object('schedule', mdm._describe_schedule(v_schedule)) || jsonb_strip_nulls(jsonb_build_object(
+    'warnings', (
+      select jsonb_agg(w.message || '. ' || w.hint)
+      from mdm._timing_warnings(v_schedule.cron, v_schedule.timezone) w)));
 end
 $$;
 
@@ -85,5 +89,6 @@ comment on function mdm.set_app_schedule(text, text, jsonb, jsonb) is
   'the kind and payload are exactly as mdm.get_app_schedules returned them, the redacted values keep their stored '
   'contents. If the name, expression or zone cannot be used, or any other payload has "[redacted]" in place of a '
   'secret, it changes nothing and returns {"problem": {"field", "message"}}, with a message that is fit to show to a '
-  'user. Audited as job_schedule_changed. Errors: MJ003 unknown or disabled kind; MJ005 invalid job or option; MJ007 '
+  'user. A timing that is valid but rarely meant, such as 1d with a time zone, adds "warnings", a list of texts. '
+  'Audited as job_schedule_changed. Errors: MJ003 unknown or disabled kind; MJ005 invalid job or option; MJ007 '
   'the login is bound to other tenants.';

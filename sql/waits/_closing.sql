@@ -38,8 +38,9 @@ $$;
 comment on function mdm._close_batch(bigint) is
   'Gives a callback the counts of its batch, unless a member is unfinished. Private.';
 
--- A child may have been superseded before its wait had committed. Returns the jobs whose waits have changed.
-create or replace function mdm._update_superseded_items(p_waits mdm.aa_job_wait[])
+-- A child may have continued or been superseded before its wait had committed. Returns the jobs whose waits have
+-- changed.
+create or replace function mdm._update_outdated_items(p_waits mdm.aa_job_wait[])
 returns bigint[]
 language plpgsql
 as $$
@@ -53,7 +54,8 @@ begin
     from unnest(p_waits) w
     cross join lateral (
       select a.child_id from mdm.aa_job_wait_item a where a.job_id = w.job_id and a.wait_no = w.wait_no offset 0) i
-    where (select mdm._is_superseded(j) from mdm.aa_job j where j.id = i.child_id)
+    cross join lateral mdm._job_to_follow(i.child_id) f
+    where w.wait_no > 0 or f.is_for_batches
     group by w.job_id
   loop
     v_followed := mdm._follow_successors(v_wait.child_ids, v_wait.job_id);
@@ -65,8 +67,8 @@ begin
 end
 $$;
 
-comment on function mdm._update_superseded_items(mdm.aa_job_wait[]) is
-  'Points the items of these waits whose jobs are superseded at the successors. Private.';
+comment on function mdm._update_outdated_items(mdm.aa_job_wait[]) is
+  'Points the items of these waits at the jobs that have taken the place of their children. Private.';
 
 -- The rows exist, so this inserts nothing. It is no update, whose join could reuse a plan that was cached for a much
 -- smaller table.
@@ -134,7 +136,8 @@ begin
     update mdm.aa_job_wait w
     set watched_place = ((select jsonb_object_agg((m.wait).job_id, m.place) from moved m) -> w.job_id::text)::int
     where w.job_id = any (array(select (m.wait).job_id from moved m)) and w.state = 'open')
-  select array_agg(s.wait) filter (where (s.wait).wait_no > 0) as waits,
+  select array_agg(s.wait) as all_waits,
+    array_agg(s.wait) filter (where (s.wait).wait_no > 0) as waits,
     array_agg(s.ending) filter (where (s.wait).wait_no > 0) as endings,
     array_agg(s.deciding_place) filter (where (s.wait).wait_no > 0) as places,
     array_agg((s.wait).job_id) filter (where (s.wait).wait_no = 0) as callback_ids,
@@ -157,11 +160,13 @@ begin
   if v_over.watched_ids <> '{}' then
     perform mdm._watch_shared(v_over.watched_ids);
   end if;
-  if v_over.waits is not null then
-    v_changed_ids := mdm._update_superseded_items(v_over.waits);
+  if v_over.all_waits is not null then
+    v_changed_ids := mdm._update_outdated_items(v_over.all_waits);
     if v_changed_ids <> '{}' then
       return mdm._close_waits(p_job_ids);
     end if;
+  end if;
+  if v_over.waits is not null then
     v_closed_ids := mdm._save_outcomes(v_over.waits, v_over.endings, v_over.places);
   end if;
   foreach v_job_id in array coalesce(v_over.callback_ids, '{}') loop

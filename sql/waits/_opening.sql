@@ -34,7 +34,8 @@ comment on function mdm._lock_waiters(jsonb) is
   'Locks the jobs of open_waits. Raises MJ001 unless each is running under its lease. Private.';
 
 -- A key may belong to a job whose workflow has continued under another kind or key. The lock makes continue_job wait,
--- so that it moves the new item too.
+-- so that it moves the new item too, and keeps a purge from taking the result. A superseded job is left to
+-- _follow_successors.
 create or replace function mdm._join_latest_jobs(p_child_ids bigint[])
 returns void
 language plpgsql
@@ -49,8 +50,8 @@ begin
     select array_agg(c.id), array_agg(l.id)
     into v_old_ids, v_new_ids
     from unnest(v_new_ids) c (id)
-    cross join lateral mdm._latest_job(c.id) l (id)
-    where l.id <> c.id;
+    cross join lateral mdm._job_to_follow(c.id) l
+    where l.is_for_batches;
     exit when v_old_ids is null;
     perform from mdm.aa_job j where j.id = any (v_new_ids) order by j.id for key share;
     update mdm.aa_job_wait_item i

@@ -11,6 +11,7 @@ set jit = off
 as $$
 declare
   v_awaited bigint[];
+  v_followed int;
 begin
   perform mdm._drop_deadlines(array_agg(w.job_id), array_agg(w.deadline))
   from mdm.aa_job_wait w
@@ -19,14 +20,19 @@ begin
   delete from mdm.aa_job_wait w where w.job_id = any (p_job_ids);
   delete from mdm.aa_job_wait_item i where i.job_id = any (p_job_ids);
 
-  v_awaited := array(
-    select distinct i.child_id
-    from mdm.aa_job_wait_item i
-    where i.child_id = any (p_job_ids)
-      and mdm._may_still_run(i.job_id));
-  if v_awaited = '{}' then
-    return;
-  end if;
+  -- An item may still name a child whose work has gone on in another job. That child's outcome must not be saved.
+  loop
+    v_awaited := array(
+      select distinct i.child_id
+      from mdm.aa_job_wait_item i
+      where i.child_id = any (p_job_ids)
+        and mdm._may_still_run(i.job_id));
+    if v_awaited = '{}' then
+      return;
+    end if;
+    v_followed := mdm._follow_successors(v_awaited, null);
+    exit when v_followed = 0;
+  end loop;
   update mdm.aa_job_wait_item i
   set (outcome, ended_at) = (
     select mdm._with_result(e.outcome, e.result), j.completed_at

@@ -1,4 +1,4 @@
--- Lets an endless workflow shed its history. Writes aa_job, aa_job_continuation and aa_job_wait_item.
+-- Lets an endless workflow shed its history. Writes aa_job, aa_job_continuation, aa_job_step and aa_job_wait_item.
 create or replace function mdm.continue_job(
   p_job_id bigint,
   p_lease_no bigint,
@@ -15,9 +15,10 @@ set jit = off
 as $$
 declare
   v_job mdm.aa_job := mdm._lock_leased(p_job_id, p_lease_no);
+  v_key text := coalesce(v_job.idempotency_key, mdm._dropped_key(p_job_id));
+  v_schedule_name text := mdm._schedule_name_of(v_job);
   v_next jsonb;
-  v_next_id bigint;
-  v_outcome text;
+  v_successor record;
 begin
   perform mdm.require_isolation();
   -- This waits for a wait that is joining the job, whose item has to move too.
@@ -29,7 +30,7 @@ begin
       'Pass a job as in mdm.enqueue_jobs, without tenant_id.');
   end if;
   v_next := jsonb_strip_nulls(jsonb_build_object('job_kind', v_job.job_kind, 'tenant_id', v_job.tenant_id,
-    'idempotency_key', v_job.idempotency_key, 'lock_key', v_job.lock_key, 'priority', v_job.priority))
+    'lock_key', v_job.lock_key, 'priority', v_job.priority))
     || (p_job - 'tenant_id');
   -- A client may have added trace headers, which must not displace the workflow's context.
   if jsonb_typeof(v_job.context) = 'object' and jsonb_typeof(p_job -> 'context') = 'object' then
@@ -38,49 +39,40 @@ begin
     v_next := v_next || jsonb_build_object('context', v_job.context);
   end if;
 
-  if v_next ->> 'idempotency_key' = v_job.idempotency_key then  -- an earlier job of the workflow may have it
-    v_next := v_next || '{"on_conflict": "update"}';
+  if v_key is null or p_job ? 'idempotency_key' then
+    v_successor := mdm._enqueue_successor(v_job, v_next, p_actor_principal_id);
+  elsif v_key = v_job.idempotency_key and v_next ->> 'job_kind' = v_job.job_kind then
+    v_successor := mdm._enqueue_successor(
+      v_job, v_next || jsonb_build_object('idempotency_key', v_key), p_actor_principal_id);
+  else
+    v_successor := mdm._enqueue_with_key_if_free(v_job, v_next, v_key, p_actor_principal_id);
   end if;
-  begin
-    select e.job_id, e.outcome
-    into v_next_id, v_outcome
-    from mdm.enqueue_jobs(jsonb_build_array(v_next), p_actor_principal_id) e;
-    -- Under ignore_while_unfinished, the key of an earlier job of this workflow leads to this very job.
-    if v_next_id = p_job_id then
-      select e.job_id, e.outcome
-      into v_next_id, v_outcome
-      from mdm.enqueue_jobs(jsonb_build_array(v_next || '{"on_conflict": "update"}'), p_actor_principal_id) e;
-    end if;
-    -- An update may have given the key a newer job, with newer arguments. Only the enqueue can tell, because it waits
-    -- for one that has not committed.
-    if (v_next ->> 'job_kind', v_next ->> 'idempotency_key') = (v_job.job_kind, v_job.idempotency_key)
-      and (v_outcome <> 'inserted' or (select j.key_no from mdm.aa_job j where j.id = v_next_id) > v_job.key_no + 1)
-    then
-      raise exception using errcode = 'MJ999', message = 'the key has a newer job';
-    end if;
-  exception
-    when sqlstate 'MJ999' then
-      v_next_id := (mdm._newest_of_key(v_job.tenant_id, v_job.job_kind, v_job.idempotency_key)).o_id;
-      v_outcome := 'existing';
-  end;
   -- A job that existed may be waiting for signals under its own ID.
-  if v_outcome = 'inserted' then
-    insert into mdm.aa_job_continuation (job_id, first_id) values (v_next_id, mdm._first_job(p_job_id));
+  if v_successor.o_is_new then
+    insert into mdm.aa_job_continuation (job_id, first_id) values (v_successor.o_job_id, mdm._first_job(p_job_id));
+    if v_schedule_name is not null
+      and v_next ->> 'lock_key' is distinct from mdm._schedule_lock_key(v_schedule_name)
+    then
+      insert into mdm.aa_job_step (job_id, name, value)
+      values (v_successor.o_job_id, 'jobrunner.schedule', to_jsonb(v_schedule_name));
+    end if;
   end if;
 
-  update mdm.aa_job_wait_item i set child_id = v_next_id where i.child_id = p_job_id;
+  update mdm.aa_job_wait_item i set child_id = v_successor.o_job_id where i.child_id = p_job_id;
   if found then
-    perform mdm._note_ends(array[v_next_id]);
-    perform mdm._watch_shared(array[v_next_id]);
+    perform mdm._note_ends(array[v_successor.o_job_id]);
+    perform mdm._watch_shared(array[v_successor.o_job_id]);
+    perform mdm._follow_successors(array[v_successor.o_job_id], null);
   end if;
-  return v_next_id;
+  return v_successor.o_job_id;
 end
 $$;
 
 comment on function mdm.continue_job(bigint, bigint, jsonb, uuid) is
   'Enqueues the successor of a running job, and returns its ID. Call it in the transaction that finishes the job. '
   'p_job is a job as in enqueue_jobs. It gets the tenant and, unless it names others, the kind, idempotency key, lock '
-  'key and priority. Its context is added to the job''s. Parents, batches, schedules, cancellation and the signals '
-  'that are addressed to the job follow it, and get_successor returns it. If the key already has a newer job, nothing '
-  'is enqueued, and only parents and batches follow that one. Errors: MJ001 the lease is lost; MJ003 unknown or '
-  'disabled kind; MJ005 invalid job.';
+  'key and priority. But it goes without the inherited idempotency key if that belongs to another workflow in its '
+  'kind, and that one is not done. Its context is added to the job''s. Parents, batches, schedules, cancellation and '
+  'the signals that are addressed to the job follow it, and get_successor returns it. If the key already has a newer '
+  'job in the same kind, nothing is enqueued, and only parents and batches follow that one. Errors: MJ001 the lease is '
+  'lost; MJ003 unknown or disabled kind; MJ005 invalid job.';

@@ -37,6 +37,7 @@ begin
   insert into mdm.aa_job_wait_item (job_id, wait_no, place, tenant_id, child_id)
   select v_callback.job_id, 0, m.place, (p_then ->> 'tenant_id')::uuid, m.id
   from unnest(v_member_ids) with ordinality m (id, place);
+  perform mdm._follow_successors(v_member_ids, null) where p_jobs @? '$[*].idempotency_key';
   perform mdm._open_batch_wait(v_callback.job_id);
   return v_callback.job_id;
 end

@@ -2,7 +2,8 @@
 
 import pytest
 
-from factories.jobs import make_kind, make_tenant
+from factories.jobs import call, claim_one, finish, make_kind, make_tenant
+from factories.schedule_runs import dead_run, make_schedule
 from planner.plans import buffers
 
 FILL = """
@@ -29,8 +30,8 @@ CALLS = [
 def costs(conn, tenant):
     found = {}
     for name, tenant_id in (("99", "null::uuid"), ("100", f"'{tenant}'")):
-        for call in CALLS:
-            query = "select mdm." + call.format(name=name, tenant=tenant_id)
+        for each in CALLS:
+            query = "select mdm." + each.format(name=name, tenant=tenant_id)
             for _ in range(7):  # until the plans are cached
                 with conn.transaction(force_rollback=True):
                     found[query] = buffers(conn, query)
@@ -61,3 +62,37 @@ def test_worker_of_one_tenant_does_not_read_the_schedules_that_wait_for_other_wo
     conn.execute("update mdm.aa_job_schedule set awaits_worker = true")
     conn.execute(FILL, [own, 5001, 10_000])
     assert min(buffers(conn, query) for _ in range(3)) < few + 15
+
+
+HISTORY = """
+    insert into mdm.aa_job (job_kind, priority, max_attempts, status, attempts, completed_at, lock_key)
+    select 'sync', 1, 1, (array['done', 'dlq', 'failed'])[n % 3 + 1]::mdm.job_status, 1, now(), 'schedule:sync'
+    from generate_series(1, 30000) n
+"""
+
+
+def costs_of_starting_a_run(conn, dead_id):
+    found = {}
+    for query in (
+        "select mdm.run_schedules()",
+        "select mdm.run_app_schedule('sync')",
+        f"select mdm.retry_job({dead_id})",
+    ):
+        for _ in range(7):  # until the plans are cached
+            with conn.transaction(force_rollback=True):
+                conn.execute("update mdm.aa_job_schedule set next_at = now() - interval '1 hour', due_at = now()")
+                found[query] = buffers(conn, query)
+    return found
+
+
+@pytest.mark.slow
+def test_schedule_without_overlap_does_not_read_its_history(make_database):
+    conn = make_database()()
+    make_schedule(conn)
+    replayed_id, dead_id = dead_run(conn), dead_run(conn)
+    call(conn, "replay_job", job_id=replayed_id)
+    finish(conn, claim_one(conn, "sync"))
+    few = costs_of_starting_a_run(conn, dead_id)
+    conn.execute(HISTORY)
+    many = costs_of_starting_a_run(conn, dead_id)
+    assert {query: (few[query], many[query]) for query in few if many[query] > 1.5 * few[query] + 15} == {}

@@ -27,10 +27,16 @@ def sync_in_pages(ctx, page: int = 1):
         ctx.continue_with(sync.new(page=2))
 
 
+@jobs.handler
+def sync_shop(ctx):
+    ctx.wait("pages", [sync.new(page) for page in range(3)])
+
+
 @pytest.fixture(autouse=True)
 def kinds(conn):
     make_kind(conn, "sync")
     make_kind(conn, "sync_in_pages")
+    make_kind(conn, "sync_shop")
 
 
 @pytest.fixture
@@ -170,3 +176,16 @@ def test_default_connection_can_be_left_out(conn, app):
     schedules.set(app, "sync", "@daily", sync.new())
     job_id = Jobs(connection=lambda: app).schedules.run("sync")
     assert job_ids(conn) == [job_id]
+
+
+def test_retried_sync_does_not_repeat_the_work_of_the_next(conn, app, grant):
+    grant("retry_job")
+    grant("cancel_job")
+    schedules.set(app, "sync", "1h", sync_shop.new(), overlap=False)
+    cancelled = schedules.run(app, "sync")
+    run_due(conn, {"sync_shop": jobs["sync_shop"]})
+    assert jobs.cancel(app, cancelled)
+    schedules.run(app, "sync")
+    assert not jobs.retry(app, cancelled)
+    run_due(conn, jobs)
+    assert value(conn, "select count(*) from mdm.aa_job where job_kind = 'sync' and status = 'done'") == 3

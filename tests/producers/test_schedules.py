@@ -456,3 +456,17 @@ def test_clear_deletes_only_the_schedules_of_the_application(conn):
     call(conn, "set_schedule", name="billing", cron="@daily", job_kind="report")
     clear(conn)
     assert [each["name"] for each in rows(conn, STORED)] == ["billing"]
+
+
+def test_timing_that_is_rarely_meant_is_logged_and_stored(web, caplog):
+    schedules.set(web, "local", "0 9 * * *", report_of(None), timezone="America/New_York")
+    assert caplog.messages == []
+    stored = schedules.set(web, "daily", "1d", report_of(None), timezone="America/New_York", strict=True)
+    assert stored.cron == "1d"
+    assert [(record.levelname, record.getMessage()) for record in caplog.records] == [
+        (
+            "WARNING",
+            "schedule 'daily': the interval '1d' is aligned to UTC, not to America/New_York. "
+            "To run at a local time of day, use a cron expression.",
+        )
+    ]

@@ -228,7 +228,7 @@ def change_jobs(login: Login, verb: str, fields: Mapping[str, str], *, keep: boo
     superseded = len(rows) - len(changed)
     notes = []
     if superseded:
-        notes.append(f"Skipped: {plural(superseded, 'job')} superseded by a newer job with the same key.")
+        notes.append(f"Skipped: {plural(superseded, 'job')} superseded by a newer job with the same key or schedule.")
     if len(rows) == FILTER_LIMIT:
         notes.append(f"An action changes at most {FILTER_LIMIT:,} jobs. Repeat it for the rest.")
     return Result(changed, notes, children, warnings)

@@ -32,6 +32,7 @@ from factories.jobs import (
     rows,
 )
 from factories.limits import pass_time, share_limit
+from factories.schedule_runs import dead_run, make_schedule
 from factories.waits import send, wait
 from planner.plans import Connection
 
@@ -510,6 +511,36 @@ def workflows(conn: Connection) -> Iterator[Step]:
     finish(conn, claim_one(conn, part))
     conn.execute("update mdm.aa_job set completed_at = '2000-01-01' where id = %s", (job_id,))
     yield "purge_jobs, workflow", {DONE, DEAD, PKEY}, lambda by: call(by, "purge_jobs")
+    yield from keyed_successors(conn, kind, part)
+
+
+def keyed_successors(conn: Connection, kind: str, part: str) -> Iterator[Step]:
+    """Two workflows with one key continue in the same kind, and a batch joins the first of them."""
+    for name in ("continue_job, key is free", "continue_job, key is held"):
+        enqueue(conn, kind, idempotency_key="order", on_conflict="update")
+        first = claim_one(conn, kind)
+        given = {"job_id": first["id"], "lease_no": first["lease_no"], "job": {"job_kind": part}}
+        yield name, {PKEY, KEY}, lambda by, given=given: call(by, "continue_job", **given)
+        finish(conn, first)
+    batch = {"jobs": Jsonb([{"job_kind": kind, "idempotency_key": "order"}]), "then": {"job_kind": kind}}
+    yield "enqueue_batch, continued member", {PKEY, KEY}, lambda by: call(by, "enqueue_batch", **batch)
+    call(conn, "finish_jobs", **leases(claim(conn, part, limit=2)))
+    yield "resolve_waits, continued member", {PKEY}, lambda by: call(by, "resolve_waits")
+    finish(conn, claim_one(conn, kind))
+
+
+def replayed_runs(conn: Connection) -> Iterator[Step]:
+    """Two plain runs of a schedule without overlap are replayed together."""
+    make_schedule(conn)
+    first_id, second_id = dead_run(conn), dead_run(conn)
+    yield "replay_job, run", {PKEY, KEY}, lambda by: call(by, "replay_job", job_id=first_id)
+    yield "replay_job, second run", {PKEY, KEY, DONE}, lambda by: call(by, "replay_job", job_id=second_id)
+    call(conn, "finish_jobs", **leases(claim(conn, "sync")))
+    call(conn, "stop_job", job_id=second_id)
+    yield "run_app_schedule, after a replay", {PKEY, LOCK_KEY}, lambda by: call(by, "run_app_schedule", name="sync")
+    finish(conn, claim_one(conn, "sync"))
+    call(conn, "discard_job", job_id=second_id)
+    call(conn, "drop_schedule", name="sync")
 
 
 def whole_life(conn: Connection) -> Iterator[Step]:
@@ -525,6 +556,7 @@ def whole_life(conn: Connection) -> Iterator[Step]:
     yield from under_floors(conn)
     yield from expiring(conn)
     yield from workflows(conn)
+    yield from replayed_runs(conn)
 
 
 def repeated_refusal(conn: Connection) -> Iterator[Step]:
