@@ -813,7 +813,8 @@ class Jobs(Mapping[str, Handler]):
         It uses its own connections and commits. It is safe to repeat.
 
         Args:
-            dsn: A connection string or SQLAlchemy URL. The default is JOBRUNNER_DSN, then the PG* variables.
+            dsn: A connection string, a SQLAlchemy URL, or a function that returns one for each new connection.
+                The default is JOBRUNNER_DSN_FROM, then JOBRUNNER_DSN, then the PG* variables.
             no_roles: Whether a new installation creates no roles, so that this login owns everything. By default
                 that depends on whether the login may create roles.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
@@ -21,6 +21,7 @@ class Launcher:
     name: str  # what a user types instead of `jobrunner`
     deploy: str  # what a user types to install the schema and register the kinds
     command: Sequence[str] | None = None  # starts it again; None if that is impossible
+    database: Callable[[], str] | None = None  # returns the project's DSN, which wins over the environment's
 
 
 _active: list[Launcher] = []
@@ -41,6 +42,11 @@ def child_command(*standalone: str) -> list[str]:
     if _active and _active[-1].command:
         return list(_active[-1].command)
     return [*python(), "-P", *standalone]
+
+
+def launchers_database() -> Callable[[], str] | None:
+    """Return the function for the DSN of the launcher's project, if there is one."""
+    return _active[-1].database if _active else None
 
 
 def python() -> list[str]:

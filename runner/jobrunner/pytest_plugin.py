@@ -14,12 +14,13 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def job_connection() -> Iterator[psycopg.Connection[Any]]:
-    """A connection to the database of JOBRUNNER_DSN. What the test does there is rolled back."""
+    """A connection to the database of the environment. What the test does there is rolled back."""
     import psycopg
 
     from jobrunner.db.dsn import resolve_dsn
+    from jobrunner.db.dsn_function import current_dsn
 
-    with psycopg.connect(resolve_dsn(None, os.environ)) as connection:
+    with psycopg.connect(current_dsn(resolve_dsn(None, os.environ))) as connection:
         yield connection
         connection.rollback()
 

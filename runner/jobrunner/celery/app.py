@@ -44,8 +44,8 @@ def attach(app: Any, *, connection: Callable[[], Any] | None = None, dsn: Any = 
         app: The Celery application.
         connection: Returns the connection or session whose transaction `.delay()` joins, or None to commit at once.
             Not needed in Django.
-        dsn: A connection string or SQLAlchemy URL for results, and for tasks that join no transaction. The default is
-            Django's database, then JOBRUNNER_DSN, then the PG* variables. A runner uses its own database.
+        dsn: The database for results, and for tasks that join no transaction, as for `Jobs.install`. In Django, the
+            default is Django's database. A runner uses its own database.
         beat: Whether runners send the entries of `beat_schedule`. By default they do, unless the application has
             another `beat_scheduler` or django-celery-beat.
 

@@ -19,6 +19,8 @@ from jobrunner.celery.current import Phase, current_run
 from jobrunner.client.default import DefaultConnection
 from jobrunner.client.server_error import TRANSIENT, server_error
 from jobrunner.db.connect import Target, connect, detect
+from jobrunner.db.dsn import FUNCTION_VARIABLE
+from jobrunner.db.dsn_function import Dsn
 from jobrunner.db.reconnect import Backoff, OutageTracker, is_transient
 from jobrunner.deploy.api import dsn_of
 from jobrunner.errors import UsageError
@@ -43,19 +45,19 @@ class Connections:
         self._pool: _Pool | None = None
         self._outages = OutageTracker()
 
-    def dsn(self) -> str:
+    def dsn(self) -> Dsn:
         """Return where our own connections go. Raises UsageError if nothing says so."""
         if self._dsn is None and DefaultConnection.of_framework:
-            of_django: str = import_module("jobrunner.django.config").dsn()
+            of_django: Dsn = import_module("jobrunner.django.config").dsn_function()
             return of_django
         try:
             return dsn_of(self._dsn)
         except UsageError as error:
-            if self._dsn is not None or os.environ.get("JOBRUNNER_DSN"):
+            if self._dsn is not None or os.environ.get("JOBRUNNER_DSN") or os.environ.get(FUNCTION_VARIABLE):
                 raise
             raise UsageError("Celery has no database: set JOBRUNNER_DSN, or write attach(app, dsn=...)") from error
 
-    def use(self, database: Target | str) -> None:
+    def use(self, database: Target | Dsn) -> None:
         """Connect to the database of this process's runner from now on."""
         self.close()
         self._pool = _Pool(database)
@@ -181,7 +183,7 @@ class _ThreadState(threading.local):
 class _Pool:
     """Autocommit connections. A thread that finds none idle opens another."""
 
-    def __init__(self, database: Target | str) -> None:
+    def __init__(self, database: Target | Dsn) -> None:
         self._database = database
         self._idle: dict[int, list[psycopg.Connection[Any]]] = {}  # by process: a child must leave its parent's alone
         self.close = partial(_close_all, self._idle)
@@ -193,7 +195,7 @@ class _Pool:
             if not _has_input(connection):
                 return connection
             connection.close()  # the server has hung up
-        if isinstance(self._database, str):
+        if not isinstance(self._database, Target):
             self._database = detect(Target(self._database))
         return connect(self._database, "celery")
 

@@ -20,6 +20,7 @@ from jobrunner.celery.connections import Connections
 from jobrunner.celery.routing import OTHER_QUEUES, place_of_queue
 from jobrunner.celery.task_logs import name_task_lines
 from jobrunner.db.connect import Target
+from jobrunner.db.dsn_function import Dsn
 from jobrunner.job import Handler, QueuePlace, traits_of
 from jobrunner.logs import event, fields_in_messages, logger, quiet_http_clients
 from jobrunner.selection import queue_of
@@ -56,7 +57,7 @@ class Process:
         atexit.register(self._end_child)
 
     def start_embedded(
-        self, dsn: str, concurrency: int, handlers: Mapping[str, Handler], queues: Sequence[str]
+        self, dsn: Dsn, concurrency: int, handlers: Mapping[str, Handler], queues: Sequence[str]
     ) -> None:
         """Be worker and child at once, in a process that belongs to the application. Raises UsageError."""
         self._initialize(dsn, concurrency, queues)
@@ -77,7 +78,7 @@ class Process:
         observed = (signals.worker_ready, signals.worker_shutting_down, signals.worker_shutdown)
         return any(map(internals.receivers, observed))
 
-    def lead(self, database: Target | str, concurrency: int, queues: Sequence[str]) -> None:
+    def lead(self, database: Target | Dsn, concurrency: int, queues: Sequence[str]) -> None:
         self._app.set_current()
         self._app.set_default()
         _set_up_logging(self._app)
@@ -98,7 +99,7 @@ class Process:
         self._end_child()
         self._send(signals.worker_shutdown, sender=self._worker)
 
-    def _initialize(self, database: Target | str, concurrency: int, queues: Sequence[str]) -> None:
+    def _initialize(self, database: Target | Dsn, concurrency: int, queues: Sequence[str]) -> None:
         app = self._app
         support.refuse_unsupported(app, sends_beat=self._sends_beat())
         self._connections.use(database)

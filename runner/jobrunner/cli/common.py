@@ -26,6 +26,14 @@ Dsn = Annotated[
     str | None,
     typer.Option(help="Connection string. Default: JOBRUNNER_DSN, then the PG* variables.", allow_from_autoenv=False),
 ]
+DsnFrom = Annotated[
+    str | None,
+    typer.Option(
+        metavar="MODULE:FUNCTION",
+        help="Call this function for each connection's DSN. Default: JOBRUNNER_DSN_FROM, which beats JOBRUNNER_DSN.",
+        allow_from_autoenv=False,
+    ),
+]
 Databases = Annotated[
     list[str] | None,
     typer.Option(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import io
 import json
 import os
@@ -18,7 +17,8 @@ import psycopg
 from jobrunner.cli.common import DATABASE_VARIABLE, Databases
 from jobrunner.cli.failures import command_error
 from jobrunner.cli.output import show_json
-from jobrunner.db.dsn import checked_dsn
+from jobrunner.cli.signatures import add_option
+from jobrunner.db.dsn import FunctionName, checked_dsn
 from jobrunner.errors import JobrunnerError, UsageError
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
@@ -28,7 +28,8 @@ def read_databases(options: list[str] | None, dsn: str | None) -> dict[str, str]
     """Return the DSNs by name, or nothing if the option is not used. Errors never quote a DSN."""
     if dsn is not None:
         if options:
-            raise UsageError("--dsn and --database cannot be combined: give every database as --database NAME=DSN")
+            flag = "--dsn-from" if isinstance(dsn, FunctionName) else "--dsn"
+            raise UsageError(f"{flag} and --database cannot be combined: give every database as --database NAME=DSN")
         return {}
     source = "--database" if options else DATABASE_VARIABLE
     databases: dict[str, str] = {}
@@ -61,12 +62,7 @@ def for_each_database(command: Callable[..., None]) -> Callable[..., None]:
             first = next(iter(errors.values()))
             raise type(first)("; ".join(f"database {name}: {error}" for name, error in errors.items()))
 
-    # Typer reads a command's options from its signature and annotations.
-    signature = inspect.signature(command, eval_str=True)
-    added = inspect.Parameter("database", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=Databases)
-    parameters = [*signature.parameters.values(), added]
-    vars(run)["__signature__"] = signature.replace(parameters=parameters)
-    run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    add_option(run, "database", Databases, after="dsn")
     return run
 
 

@@ -49,18 +49,23 @@ def load_handlers(modules: Iterable[str]) -> dict[str, Handler]:
     return dict(HANDLERS) | found
 
 
-def _load_modules(names: Sequence[str]) -> dict[str, Handler]:
-    """Return the handlers of the modules of --handlers. Django is set up first, if it is used."""
-    if not names:
-        return {}
+def prepare_imports(*, needs_django: bool = False) -> None:
+    """Let the application's modules be imported from the working directory. Set up Django, if it is used."""
     try:
         directory = os.getcwd()
     except FileNotFoundError:
         raise UsageError("the working directory has been deleted: start the command in one that exists") from None
     if directory not in sys.path:
         sys.path.insert(0, directory)  # like `python -m`: find modules in the current directory
-    if django_setup.is_used() or django_setup.APP in names:
+    if django_setup.is_used() or needs_django:
         _loaded("DJANGO_SETTINGS_MODULE", django_setup.set_up)
+
+
+def _load_modules(names: Sequence[str]) -> dict[str, Handler]:
+    """Return the handlers of the modules of --handlers."""
+    if not names:
+        return {}
+    prepare_imports(needs_django=django_setup.APP in names)
     # All are imported first: a later module may add middleware to the Jobs of an earlier one.
     modules = {name: _import(name) for name in names}
     found: dict[str, Handler] = {}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -11,10 +10,10 @@ import psycopg
 from psycopg.types.json import set_json_loads
 
 from jobrunner import logs, schema
+from jobrunner.cli.dsn_from import find_dsn
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.display_json import load_for_display
-from jobrunner.db.dsn import resolve_dsn
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError
 
@@ -23,7 +22,7 @@ from jobrunner.errors import JobrunnerError
 def open_session(dsn: str | None, role: str) -> Iterator[Session]:
     """Open a session for one command, and check the schema. A login that lacks `role` is told to ask for it."""
     logs.setup("text", logging.WARNING)
-    session = Session(detect(Target(resolve_dsn(dsn, os.environ))), "command")
+    session = Session(detect(Target(find_dsn(dsn))), "command")
     try:
         schema.require_schema(session.connection())
         set_json_loads(load_for_display, session.connection())

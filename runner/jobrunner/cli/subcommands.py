@@ -62,16 +62,19 @@ SUBCOMMANDS: Final = {
 def load_subcommand(name: str) -> Any:
     """Import a subcommand and build its parser."""
     from jobrunner.cli.databases import for_each_database
+    from jobrunner.cli.dsn_from import with_dsn_from
 
     subcommand = SUBCOMMANDS[name]
     module, _, attribute = subcommand.source.partition(".")
     found = getattr(import_module(f"jobrunner.cli.commands.{module}"), attribute)
     parent = typer.Typer(rich_markup_mode=None)
     if isinstance(found, typer.Typer):
+        for each in found.registered_commands:
+            each.callback = each.callback and with_dsn_from(each.callback)
         parent.add_typer(found, name=name)
     else:
         register = parent.command(name, help=subcommand.summary if subcommand.is_alias else None)
-        register(for_each_database(found) if subcommand.takes_databases else found)
+        register(with_dsn_from(for_each_database(found) if subcommand.takes_databases else found))
     return typer.main.get_group(parent).commands[name]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from time import sleep
 from typing import Any, Final, NoReturn
@@ -16,6 +16,9 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.errors import ConnectionTimeout, Diagnostic, QueryCanceled
 
+from jobrunner.db.connect_failures import DsnError
+from jobrunner.db.dsn_function import Dsn, current_dsn
+from jobrunner.db.lockout import LoginRecord, fixed_password
 from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.logs import event
 from jobrunner.util.libpq_settings import configured
@@ -71,8 +74,9 @@ class JobConnection(psycopg.Connection[Any]):
 class Target:
     """Where to connect, and whether the connection goes through a transaction pooler."""
 
-    dsn: str
+    dsn: Dsn = field(repr=False)
     pooler: bool = False
+    logins: LoginRecord = field(default_factory=LoginRecord, repr=False, compare=False)  # its copies share it
 
 
 def detect(target: Target) -> Target:
@@ -113,7 +117,7 @@ def _probe(target: Target) -> Target:
 def _connect_unless_refused(target: Target) -> JobConnection | None:
     try:
         return connect(target, "start")
-    except ConnectionTimeout:
+    except (ConnectionTimeout, DsnError):
         raise
     except psycopg.OperationalError:
         return None
@@ -142,15 +146,25 @@ def connect(target: Target, name: str, *, lock_seconds: float = 0, **overrides: 
     transaction then sets its isolation level itself. Warnings of the server are logged. Raises
     psycopg.OperationalError.
     """
-    given = {key: value for key, value in conninfo_to_dict(target.dsn).items() if value is not None}
-    users = configured(target.dsn, [*DEFAULTS, "options"])
+    try:
+        dsn = current_dsn(target.dsn)
+    except DsnError as error:
+        target.logins.failed(error)
+        raise
+    given = {key: value for key, value in conninfo_to_dict(dsn).items() if value is not None}
+    users = configured(dsn, [*DEFAULTS, "options"])
     params: dict[str, Any] = {**DEFAULTS, "application_name": f"jobrunner {name}", **users, **given, **overrides}
     if not target.pooler:
         options = users.get("options", "")  # libpq would replace them with ours, instead of merging the two
         limit = f"-c lock_timeout={lock_seconds * 1000:.0f}" if lock_seconds else ""
         params["options"] = f"{options} {ISOLATION} {limit}".strip()
     params["client_encoding"] = "utf8"
-    conn = JobConnection.connect("", autocommit=True, **params)
+    try:
+        conn = JobConnection.connect("", autocommit=True, **params)
+    except psycopg.OperationalError as error:
+        target.logins.failed(error, fixed_password(target.dsn, dsn, error))
+        raise
+    target.logins.succeeded()
     conn.add_notice_handler(partial(_log_warning, name))
     if target.pooler:
         conn.prepare_threshold = None

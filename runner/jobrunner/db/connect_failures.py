@@ -15,12 +15,24 @@ from jobrunner.db.call import first_line
 
 LOGIN_REFUSED: Final = re.compile(
     "authentication failed|no password supplied|not permitted to log in|pg_hba.conf|permission denied for database"
-    '|role ".*" does not exist|certificate (expired|revoked)'
+    '|role ".*" does not exist|certificate (expired|revoked)|access token|password that was provided'
+)
+# RDS refuses a token with "PAM authentication failed", Azure speaks of the "access token", and proxies have their own
+# words. The authentication methods that are left out use no password.
+PASSWORD_REFUSED: Final = re.compile(
+    '(?<!Peer )(?<!Ident )(?<!certificate )(?<!GSSAPI )(?<!SSPI )(?<!"trust" )authentication failed'
+    "|access token|password that was provided|(?i:(wrong|incorrect|invalid) password)"
 )
 SERVER_FULL: Final = re.compile("too many|connection slots|no more connections")
+TOKEN_REFUSED: Final = "check the password or token, which may have expired; --dsn-from gets a new one for each login"
 # Part of the message of the server or libpq -> the remedy. Messages in other languages get NOT_REACHED.
 REMEDIES: Final = (
     ("password authentication failed", "check the password in the DSN, PGPASSWORD or ~/.pgpass"),
+    ("PAM authentication failed", TOKEN_REFUSED),
+    ("IAM authentication failed", TOKEN_REFUSED),
+    ("access token", TOKEN_REFUSED),
+    ("authentication failed", "check the user and its credentials"),
+    ("password that was provided", "check the password in the DSN, PGPASSWORD or ~/.pgpass"),
     ("no password supplied", "give a password in the DSN, PGPASSWORD or ~/.pgpass"),
     ("does not exist", "create it first, or correct the DSN"),
     ("no pg_hba.conf entry", "ask the server's administrator to let this user in"),
@@ -36,9 +48,17 @@ REMEDIES: Final = (
 NOT_REACHED: Final = "is the server running, and are host and port right?"
 
 
+class DsnError(psycopg.OperationalError):
+    """The function that returns the DSN has failed, which counts as an outage. The message holds no password."""
+
+    def __init__(self, message: str, raised: BaseException | None = None) -> None:
+        super().__init__(message)
+        self.raised = raised  # not its __cause__, which a traceback would show
+
+
 def is_login_refused(error: psycopg.Error) -> bool:
     """Return whether the server is up but rejects the credentials, as it does once a password or token has expired."""
-    if error.sqlstate is not None:
+    if error.sqlstate is not None or isinstance(error, DsnError):
         return False
     if (error.pgconn is not None and error.pgconn.needs_password) or LOGIN_REFUSED.search(str(error)):
         return True
@@ -50,6 +70,11 @@ def is_login_refused(error: psycopg.Error) -> bool:
     user = re.escape(error.pgconn.user.decode(errors="replace"))
     is_about_login = re.search(rf"password|[^\w\s]\s?{user}\s?[^\w\s]", reason, re.IGNORECASE)
     return bool(is_about_login) and not SERVER_FULL.search(reason)
+
+
+def is_password_refused(error: psycopg.Error) -> bool:
+    """Return whether a login was refused because its password or token is wrong or has expired."""
+    return is_login_refused(error) and PASSWORD_REFUSED.search(str(error)) is not None
 
 
 def is_server_full(error: psycopg.Error) -> bool:

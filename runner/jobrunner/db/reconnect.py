@@ -15,7 +15,7 @@ import psycopg
 
 from jobrunner.client.server_error import TRANSIENT
 from jobrunner.db.call import INCOMPLETE_REMEDY, first_line, is_schema_incomplete
-from jobrunner.db.connect_failures import is_login_refused, is_server_full
+from jobrunner.db.connect_failures import DsnError, is_login_refused, is_server_full
 from jobrunner.logs import event
 
 T = TypeVar("T")
@@ -54,12 +54,18 @@ class OutageTracker:
 
     def __init__(self) -> None:
         self.login_refused = False  # open connections may still work, but new ones cannot be made
+        self._lacks_dsn = False  # the same, because the function that returns the DSN has failed
         self._lock = threading.Lock()
         self._causes: set[str] = set()
         self._down_since: float | None = None
         self._back_at = monotonic()
         self._full_at = -inf
         self._logged_at: dict[str, float] = {}  # by the call that timed out, or the error about a missing object
+
+    @property
+    def cannot_log_in(self) -> bool:
+        """Whether a call that succeeds on an open connection says nothing about new ones. `logged_in` ends that."""
+        return self.login_refused or self._lacks_dsn
 
     @property
     def lacks_connections(self) -> bool:
@@ -88,6 +94,7 @@ class OutageTracker:
         with self._lock:
             self._down_since = self._down_since or monotonic()
             self.login_refused = self.login_refused or is_login_refused(error)
+            self._lacks_dsn = self._lacks_dsn or isinstance(error, DsnError)
             if is_server_full(error):
                 self._full_at = monotonic()
             is_new = cause not in self._causes and len(self._causes) < MAX_CAUSES
@@ -108,13 +115,14 @@ class OutageTracker:
     def logged_in(self) -> None:
         """Note that a new connection was accepted."""
         self.login_refused = False
+        self._lacks_dsn = False
         self.answered()
 
     def answered(self) -> None:
         """Note that a call succeeded again."""
         with self._lock:
             since = self._down_since
-            if since is None or self.login_refused:
+            if since is None or self.cannot_log_in:
                 return
             self._down_since = None
             self._back_at = monotonic()

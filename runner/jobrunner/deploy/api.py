@@ -19,8 +19,8 @@ except ModuleNotFoundError as missing:
 from jobrunner import schema
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
-from jobrunner.db.dsn import checked_dsn, connect_error, is_unreachable, resolve_dsn
-from jobrunner.db.parameters import url_dsn
+from jobrunner.db.dsn import checked_function, connect_error, dsn_text, is_sqlalchemy, is_unreachable, resolve_dsn
+from jobrunner.db.dsn_function import Dsn, DsnFunction
 from jobrunner.db.session import Session
 from jobrunner.deploy.django_setup import is_set_up, with_fresh_connections
 from jobrunner.deploy.installation import find_installation
@@ -32,19 +32,18 @@ from jobrunner.logs import event, fields_in_messages
 from jobrunner.worker import embedded
 
 
-def dsn_of(given: Any) -> str:
-    """Return a connection string for a string, a SQLAlchemy URL or engine, or None for the environment's."""
-    url = getattr(given, "url", given)
-    if url is None:
+def dsn_of(given: Any) -> Dsn:
+    """Return the database of a `dsn` argument: a text, a SQLAlchemy URL or engine, a function, or None."""
+    if given is None:
         return resolve_dsn(None, os.environ)
-    if not hasattr(url, "translate_connect_args"):
-        return checked_dsn(str(url), "dsn")
-    if url.get_backend_name() != "postgresql":
-        raise UsageError(f"jobs need PostgreSQL, but the URL is for {url.get_backend_name()}")
-    return url_dsn(url.translate_connect_args(username="user", database="dbname"), url.normalized_query, "dsn")
+    if isinstance(given, DsnFunction):
+        return given
+    if callable(given) and not (isinstance(given, str) or is_sqlalchemy(given)):  # a proxy of either is callable too
+        return checked_function(given, getattr(given, "__name__", "the dsn function"))
+    return dsn_text(given, "dsn")
 
 
-def install(dsn: str, handlers: Mapping[str, Handler], *, no_roles: bool | None) -> list[Registered]:
+def install(dsn: Dsn, handlers: Mapping[str, Handler], *, no_roles: bool | None) -> list[Registered]:
     """Migrate the schema unless it is current, then register the handlers' kinds."""
     try:
         _migrate(dsn, no_roles)
@@ -60,7 +59,7 @@ def install(dsn: str, handlers: Mapping[str, Handler], *, no_roles: bool | None)
     return registered
 
 
-def _migrate(dsn: str, no_roles: bool | None) -> None:
+def _migrate(dsn: Dsn, no_roles: bool | None) -> None:
     """A new database gets the engine alone. An existing installation keeps its built-in kinds and its roles."""
     found = find_installation(dsn)
     if no_roles is None:
@@ -74,7 +73,7 @@ def _migrate(dsn: str, no_roles: bool | None) -> None:
 
 @asynccontextmanager
 async def running(
-    dsn: str, handlers: Mapping[str, Handler], *, known: Iterable[str], concurrency: int, grace_seconds: float
+    dsn: Dsn, handlers: Mapping[str, Handler], *, known: Iterable[str], concurrency: int, grace_seconds: float
 ) -> AsyncIterator[None]:
     """Prepare the handlers as the command does, and run them on the caller's event loop."""
     with fields_in_messages():
@@ -90,7 +89,7 @@ async def running(
             yield
 
 
-def _prepare(dsn: str, handlers: Mapping[str, Handler], known: Iterable[str]) -> dict[str, Handler]:
+def _prepare(dsn: Dsn, handlers: Mapping[str, Handler], known: Iterable[str]) -> dict[str, Handler]:
     with closing(Session(detect(Target(dsn)), "start")) as session:
         schema.require_schema(session.connection())
         register_at_start(session, handlers, known=known)

@@ -12,6 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from jobrunner.client.default import DefaultConnection
 from jobrunner.db.connect import Target, detect
+from jobrunner.db.dsn_function import DsnFunction, current_dsn
 from jobrunner.db.parameters import libpq_dsn
 from jobrunner.db.queries.process import database_identity
 from jobrunner.db.session import Session
@@ -22,10 +23,12 @@ ADDRESS_KEYS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")
 
 def warn_of_other_database(target: Target) -> None:
     """Log a warning unless the target is the database of the Django app or, without the app, one of DATABASES."""
-    dsns = _django_dsns()
-    if not dsns or _address(target.dsn) in map(_address, dsns):
+    if isinstance(target.dsn, DsnFunction) and target.dsn.is_djangos:
         return
+    dsns = _django_dsns()
     with suppress(psycopg.Error):  # a database that is down must not keep the runner from starting
+        if not dsns or _address(current_dsn(target.dsn)) in map(_address, dsns):
+            return
         # Different addresses may lead to one database, for example through a pooler.
         ours = _identity(target)
         theirs = [_identity(detect(Target(dsn))) for dsn in dsns]

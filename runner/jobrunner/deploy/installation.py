@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from jobrunner.client.queries import MAY_USE_ROLES
+from jobrunner.db.dsn_function import Dsn
 from jobrunner.db.queries import bookkeeping
 from jobrunner.schema.session import open_connection
 
@@ -19,7 +20,7 @@ class Installation:
     needs_no_roles: bool  # it is new, and the login can neither create nor use the roles
 
 
-def find_installation(dsn: str) -> Installation:
+def find_installation(dsn: Dsn) -> Installation:
     """Look at the database, and change nothing. Raises ConnectError or SchemaError."""
     with open_connection(dsn) as conn:
         exists = bookkeeping.is_installed(conn)

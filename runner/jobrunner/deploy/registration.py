@@ -12,6 +12,7 @@ import psycopg
 from jobrunner.db.call import Rows
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn import checked_dsn
+from jobrunner.db.dsn_function import Dsn
 from jobrunner.db.queries.operator import stop_jobs
 from jobrunner.db.queries.process import job_kind_settings
 from jobrunner.db.queries.registration import (
@@ -70,7 +71,7 @@ def log_outcome(entry: Registered) -> None:
 
 
 def register(
-    database: str | Session, handlers: Mapping[str, object], *, mode: Mode = "deploy", known: Iterable[str] = ()
+    database: Dsn | Session, handlers: Mapping[str, object], *, mode: Mode = "deploy", known: Iterable[str] = ()
 ) -> list[Registered]:
     """Register new kinds, and apply the settings and schedules whose declaration has changed.
 
@@ -85,8 +86,9 @@ def register(
     without a handler. Each is a transaction of its own. Raises psycopg.Error for an invalid declaration, and UsageError
     for two that contradict each other.
     """
-    if isinstance(database, str):
-        with closing(Session(detect(Target(checked_dsn(database, "the DSN"))), "register")) as session:
+    if not isinstance(database, Session):
+        dsn = checked_dsn(database, "the DSN") if isinstance(database, str) else database
+        with closing(Session(detect(Target(dsn)), "register")) as session:
             return register(session, handlers, mode=mode, known=known)
     declared = _declare(database, handlers, mode)
     return declared + _refused(database, handlers) + _orphans(database, [*handlers, *known]) if declared else []

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from jobrunner.launcher import Launcher
+
+if TYPE_CHECKING:
+    from jobrunner.db.dsn_function import DsnFunction
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +44,11 @@ def config() -> Config:
     return found
 
 
-def manage_py(child_command: Sequence[str] | None = None) -> Launcher:
+def manage_py(child_command: Sequence[str] | None = None, database: DsnFunction | None = None) -> Launcher:
     """Return the commands that this project's users type."""
     alias = config().database
     option = "" if alias == DEFAULT_DB_ALIAS else f" --database {alias}"
-    return Launcher("manage.py jobrunner", f"manage.py migrate{option}", child_command)
+    return Launcher("manage.py jobrunner", f"manage.py migrate{option}", child_command, database)
 
 
 class QueueConnection:
@@ -67,10 +71,21 @@ def connection() -> Any:
 
 def dsn() -> str:
     """Return the connection string of that database. During tests it names the test database."""
+    return _dsn_of(connection())
+
+
+def dsn_function() -> DsnFunction:
+    """Return a function that asks the backend again, since it may fetch a token for each connection."""
+    from jobrunner.db.dsn_function import DsnFunction
+
+    return DsnFunction(partial(_dsn_of, connection()), "Django's database backend", is_djangos=True)
+
+
+def _dsn_of(wrapper: Any) -> str:
     from jobrunner.db.parameters import libpq_dsn
 
-    parameters = connection().get_connection_params()
-    if role := connection().settings_dict["OPTIONS"].get("assume_role"):
+    parameters = wrapper.get_connection_params()
+    if role := wrapper.settings_dict["OPTIONS"].get("assume_role"):
         escaped = role.replace("\\", "\\\\").replace(" ", "\\ ")
         parameters["options"] = f"{parameters.get('options', '')} -c role={escaped}".strip()
     return libpq_dsn(parameters)

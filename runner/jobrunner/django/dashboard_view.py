@@ -38,12 +38,13 @@ def dashboard(
         urlpatterns = [path("admin/jobs/", dashboard()), path("admin/", admin.site.urls)]
     """
     # Imported here, because they need the extra `web`.
+    from jobrunner.db.dsn_function import current_dsn
     from jobrunner.deploy.api import dsn_of
     from jobrunner.web.mounted import Mounted, Refused
     from jobrunner.web.visit import Visit
 
-    where = None if dsn is None else dsn_of(dsn)
-    mounted = Mounted(lambda: where or config.dsn(), user, changes, url, (PermissionDenied,))
+    where = config.dsn if dsn is None else dsn_of(dsn)
+    mounted = Mounted(lambda: current_dsn(where), user, changes, url, (PermissionDenied,))
 
     def page(request: HttpRequest, jobs_page: str, **prefix_parameters: object) -> HttpResponse:
         root, query = request.path.removesuffix(jobs_page), request.META.get("QUERY_STRING", "")

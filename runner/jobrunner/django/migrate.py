@@ -13,7 +13,7 @@ from django.core.management import CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models.signals import post_migrate
 
-from jobrunner.django.config import config, dsn, manage_py
+from jobrunner.django.config import config, dsn_function, manage_py
 from jobrunner.django.discovery import DiscoveryError, discover
 from jobrunner.errors import JobrunnerError
 from jobrunner.job import Handler
@@ -78,9 +78,10 @@ def _register(handlers: Mapping[str, Handler], *, complete: bool, **signal: Any)
     from jobrunner.deploy.installation import find_installation
     from jobrunner.deploy.registration import RegisteredLimit
 
-    if find_spec("psycopg2") and not find_installation(dsn()).exists:
+    dsn = dsn_function()
+    if find_spec("psycopg2") and not find_installation(dsn).exists:
         _say(DRIVER_NOTE, **signal)
-    for entry in install(dsn(), handlers, no_roles=config().no_roles):
+    for entry in install(dsn, handlers, no_roles=config().no_roles):
         is_limit = isinstance(entry, RegisteredLimit)
         if complete or is_limit or entry.kind in handlers:  # a schedule's handler may be in a deferred module
             message = f"{'Shared limit' if is_limit else 'Job kind'} {entry.kind}: {reworded(entry.outcome)}"

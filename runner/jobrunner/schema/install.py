@@ -19,6 +19,7 @@ from psycopg.errors import UndefinedFunction, UndefinedObject, UndefinedTable
 
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, detect
+from jobrunner.db.dsn_function import Dsn, current_dsn
 from jobrunner.db.queries import bookkeeping
 from jobrunner.db.queries.copies import losses
 from jobrunner.errors import SchemaError
@@ -71,7 +72,7 @@ def apply_migration(step_file: str) -> Callable[[Connection], None]:
     return apply
 
 
-def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> MigrationReport:
+def migrate(dsn: Dsn, *, engine_only: bool = False, no_roles: bool = False) -> MigrationReport:
     """Install or upgrade schema mdm. Safe to repeat, to run beside jobs, and to run from several processes at once.
 
     `engine_only` leaves out the built-in kinds. `no_roles` installs the engine with the login as its only owner,
@@ -101,14 +102,14 @@ def migrate(dsn: str, *, engine_only: bool = False, no_roles: bool = False) -> M
             unrecorded = [name for name in migration_files(engine_only=engine_only) if name not in recorded]
             if unrecorded:
                 require_spare_connections(conn, detect(Target(dsn)), STEP_CONNECTIONS)
-                apply_steps(dsn, unrecorded)
+                apply_steps(current_dsn(dsn), unrecorded)
             changed, files = _load_repeatable(conn, engine_only)
         run_files(conn, phase_files("cleanup", engine_only=engine_only))
         lost = lost_relations(conn, engine_only=engine_only)
         return MigrationReport(pending, changed, files, missing, lost, adopted=adopted)
 
 
-def check(dsn: str, *, engine_only: bool | None = None, no_roles: bool = False) -> MigrationReport:
+def check(dsn: Dsn, *, engine_only: bool | None = None, no_roles: bool = False) -> MigrationReport:
     """Return what `migrate` would do, and change nothing. Works through a pooler.
 
     By default it checks the parts that are installed. Raises ConnectError or SchemaError, as `migrate` does.

@@ -12,6 +12,7 @@ from typing import Final
 
 import psycopg
 
+from jobrunner.db.dsn_function import Dsn
 from jobrunner.db.queries import bookkeeping, removal
 from jobrunner.db.queries.removal import SchemaObject
 from jobrunner.errors import JobrunnerError
@@ -33,7 +34,7 @@ class Removal:
     jobs: Mapping[str, int]  # by status
 
 
-def uninstall(dsn: str, *, dry_run: bool = False) -> Removal:
+def uninstall(dsn: Dsn, *, dry_run: bool = False) -> Removal:
     """Remove the job system in one transaction. The roles stay, because other databases may use them.
 
     The platform's tables stay too, unless all of them are our stand-ins and hold no data of the application.

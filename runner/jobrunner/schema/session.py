@@ -14,7 +14,9 @@ import psycopg
 
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target, connect, detect, keeps_session
+from jobrunner.db.connect_failures import DsnError
 from jobrunner.db.dsn import connect_error
+from jobrunner.db.dsn_function import Dsn, current_dsn
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError, UsageError
 from jobrunner.schema.files import migration_checksum, migration_files, migration_statements, text_of
@@ -38,21 +40,23 @@ REMEDIES: Final = {
 
 
 @contextmanager
-def open_connection(dsn: str) -> Iterator[Connection]:
+def open_connection(dsn: Dsn) -> Iterator[Connection]:
     """Open a connection that also works through a pooler. Database errors become SchemaError, with a remedy."""
     try:
-        conn = psycopg.connect(dsn, autocommit=True, prepare_threshold=None, client_encoding="utf8")
+        conn = psycopg.connect(current_dsn(dsn), autocommit=True, prepare_threshold=None, client_encoding="utf8")
     except psycopg.Error as error:
         raise connect_error(error) from error
     with closing(conn):
         try:
             yield conn
+        except DsnError as error:  # for a further connection
+            raise connect_error(error) from error
         except psycopg.Error as error:
             raise SchemaError(explain(error, REMEDIES)) from error
 
 
 @contextmanager
-def exclusive_session(dsn: str) -> Iterator[Connection]:
+def exclusive_session(dsn: Dsn) -> Iterator[Connection]:
     """Open a connection that holds the installer's lock. It must be direct, or go through a session pooler."""
     with open_connection(dsn) as conn:
         target = detect(Target(dsn))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from jobrunner.db.dsn_function import Dsn
 from jobrunner.worker.config import Mode
 from jobrunner.worker.local_rates import Cap
 
@@ -14,7 +15,7 @@ class Database:
     """A database, and how to start a child for it."""
 
     name: str | None  # None for the only database of a command without --database
-    dsn: str
+    dsn: Dsn
     environ: Mapping[str, str]
     assignment: object  # sent to the child, which finds it in Link.assignment
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
+from dataclasses import replace
 from math import inf
 
 import prometheus_client
 
 from jobrunner.db.connect import Target
+from jobrunner.db.lockout import LockoutError
 from jobrunner.errors import JobrunnerError
 from jobrunner.metrics.meter import Meter, PrometheusMeter
 from jobrunner.supervisor.buckets import SupervisorBuckets
@@ -48,6 +50,23 @@ class Group:
     def startup_error(self) -> JobrunnerError | None:
         """Why no child has started yet, if one has failed."""
         return None if self.started else next((slot.error for slot in self.slots if slot.error), None)
+
+    @property
+    def detected_target(self) -> Target:
+        """The target as its children use it, once one has started and has looked for a pooler."""
+        return replace(self.target, pooler=self.started is None or self.started.is_pooled)
+
+    @property
+    def lockout(self) -> LockoutError | None:
+        """Why only a restart of the command can help, once no child is left that could be running a handler.
+
+        A child that is locked out exits by itself. While the supervisor can log in, a new child is enough.
+        """
+        logins = self.target.logins
+        if self.database.name or not logins.is_refused or any(slot.children for slot in self.slots):
+            return None
+        errors = (slot.error for slot in self.slots)
+        return next((error for error in errors if isinstance(error, LockoutError)), logins.lockout)
 
     def handle(self, message: Message) -> object:
         """Handle a child's message, and return the reply if it needs one."""

@@ -122,7 +122,7 @@ class SupervisedRunner(Meter):
         owns_process = any(traits_of(each).owns_process for each in config.handlers.values())
         started = Started(
             config.runner_id,
-            config.target,
+            config.target.pooler,
             config.kinds,
             due_jobs,
             config.concurrency,

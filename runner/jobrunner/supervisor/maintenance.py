@@ -24,7 +24,7 @@ def maintain(group: Group) -> None:
         if all(slot.finished for slot in group.slots):
             return
         if group.started:  # a child has checked the schema
-            _clean_up(group.started.target, group.database.name)
+            _clean_up(group.detected_target, group.database.name)
 
 
 def _clean_up(target: Target, database: str | None) -> None:

@@ -6,7 +6,6 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Any
 
-from jobrunner.db.connect import Target
 from jobrunner.db.queries.process import RateLimit
 from jobrunner.errors import JobrunnerError
 
@@ -16,7 +15,7 @@ class Started:
     """The child has loaded its handlers and checked the database. It claims nothing before this message."""
 
     runner_id: str
-    target: Target
+    is_pooled: bool  # it connects through a pooler
     kinds: tuple[str, ...]
     due_jobs: int
     concurrency: int

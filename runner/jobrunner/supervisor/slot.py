@@ -29,7 +29,7 @@ from jobrunner.supervisor.crashing_kinds import Deferral
 from jobrunner.supervisor.deadlines import FROZEN_SECONDS, Kill
 from jobrunner.supervisor.restarts import Restarts, has_worked, is_stable
 from jobrunner.supervisor.shutdown import TICK_SECONDS, Shutdown
-from jobrunner.supervisor.watcher import RECONNECT_SECONDS, SlotGroup, Watcher
+from jobrunner.supervisor.watcher import RECONNECT_SECONDS, SlotGroup, Watcher, is_locked_out
 from jobrunner.worker.config import Mode
 
 MAX_RETIRING: Final = 3  # beside the current child; enough for each of the default four workers to have a long job
@@ -283,6 +283,8 @@ class Slot(threading.Thread):
         self._pause(self.restarts.backoff_seconds)
         # A connection attempt costs far less than a process, so it can be frequent.
         while isinstance(self.error, ConnectError) and not self._shutdown.requests and not self._is_reachable():
+            if is_locked_out(self._group):
+                return
             self._pause(RECONNECT_SECONDS)
 
     def _pause(self, seconds: float) -> None:

@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 from time import sleep
 from typing import Final
 
+from jobrunner.db.connect import Target
 from jobrunner.errors import ConnectError, JobrunnerError, UnfinishedError
 from jobrunner.launcher import reworded
 from jobrunner.logs import event
@@ -19,7 +20,6 @@ from jobrunner.supervisor.buckets import SupervisorBuckets
 from jobrunner.supervisor.config import Config
 from jobrunner.supervisor.group import Group
 from jobrunner.supervisor.maintenance import maintain
-from jobrunner.supervisor.messages import Started
 from jobrunner.supervisor.shutdown import Shutdown
 from jobrunner.supervisor.slot import UNFINISHED
 from jobrunner.supervisor.watcher import EXIT_SECONDS
@@ -47,9 +47,10 @@ class Supervisor:
         return Totals(total["done"], total["failed"], total["released"], total["dead"], total["lost"])
 
     @property
-    def observed(self) -> Started | None:
-        """The message of a child whose handlers listen to the command's events. It claims nothing before `run`."""
-        return next((group.started for group in self._groups if group.started and group.started.is_observed), None)
+    def observed(self) -> Target | None:
+        """The database of a child whose handlers listen to the command's events. It claims nothing before `run`."""
+        observed = (group for group in self._groups if group.started and group.started.is_observed)
+        return next((group.detected_target for group in observed), None)
 
     @contextmanager
     def exporting(self, export: Export | None) -> Iterator[None]:
@@ -105,6 +106,7 @@ class Supervisor:
                 raise UnfinishedError(UNFINISHED)
             self._tick()
             self._stop_if_children_cannot_start()
+            self._stop_if_locked_out()
             watch(self.totals)
 
     def _tick(self) -> None:
@@ -124,10 +126,19 @@ class Supervisor:
         errors = {group: slot.error for group in self._groups for slot in group.slots if slot.restarts.keep_failing}
         for group, error in errors.items():
             if error and (group.started or len(errors) == len(self._groups)):
-                self._failure = _named(type(error)(f"new processes keep failing to start: {error}"), group)
-                event(logging.ERROR, "supervisor_giving_up", database=group.database.name, error=reworded(str(error)))
-                self.stop()
+                self._give_up(group, error, type(error)(f"new processes keep failing to start: {error}"))
                 return
+
+    def _stop_if_locked_out(self) -> None:
+        for group in self._groups:
+            error = group.lockout
+            if error and not self._shutdown.requests:
+                self._give_up(group, error, error)
+
+    def _give_up(self, group: Group, cause: JobrunnerError, failure: JobrunnerError) -> None:
+        self._failure = _named(failure, group)
+        event(logging.ERROR, "supervisor_giving_up", database=group.database.name, error=reworded(str(cause)))
+        self.stop()
 
     def _fatal_error(self, group: Group) -> JobrunnerError | None:
         error = group.startup_error

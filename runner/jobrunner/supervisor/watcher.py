@@ -52,6 +52,11 @@ class SlotGroup(Protocol):
     def count_exit(self, reason: str) -> None: ...
 
 
+def is_locked_out(group: SlotGroup) -> bool:
+    """Return whether the supervisor has stopped waiting for its own password. A child of manage.py may have a newer."""
+    return group.target.logins.lockout is not None and group.database.name is None
+
+
 class Watcher(threading.Thread):
     """Calls `on_progress` when it has set `has_exited`, and again when it has set `finished`."""
 
@@ -148,7 +153,7 @@ class Watcher(threading.Thread):
                 except psycopg.Error as error:
                     if not is_transient(error):
                         give_up_at = min(give_up_at, monotonic() + REFUSED_SECONDS)
-                    if self._shutdown.requests or monotonic() >= give_up_at:
+                    if self._shutdown.requests or monotonic() >= give_up_at or is_locked_out(self._group):
                         event(logging.ERROR, "recovery_failed", database=name, error=first_line(error))
                         break
                     sleep(RECONNECT_SECONDS)

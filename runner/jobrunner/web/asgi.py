@@ -12,6 +12,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 from starlette.websockets import WebSocketClose
 
+from jobrunner.db.dsn_function import current_dsn
 from jobrunner.deploy.api import dsn_of
 from jobrunner.web.mounted import Mounted, Refused
 from jobrunner.web.visit import Visit, read_body
@@ -29,8 +30,7 @@ def dashboard(
     """Return the dashboard as an ASGI application, to mount behind your own login. It needs the extra `web`.
 
     Args:
-        dsn: The dashboard's database login, as a connection string or SQLAlchemy URL. It needs mdm_monitor, or
-            mdm_admin for changes. The default is JOBRUNNER_DSN, then the PG* variables.
+        dsn: The dashboard's database login, as for `Jobs.install`. It needs mdm_monitor, or mdm_admin for changes.
         user: Gets each request, without its body, and returns the person's name for the audit log. Any other result
             refuses the request, and so does an exception. It may be async; otherwise it runs in a thread.
         changes: Whether actions are allowed, or a function of the request that returns True if they are.
@@ -43,7 +43,7 @@ def dashboard(
         app.mount("/admin/jobs", dashboard(dsn, user=staff_name, changes=True, url="https://shop.example/admin/jobs"))
     """
     where = dsn_of(dsn)
-    mounted = Mounted(lambda: where, user, changes, url, (HTTPException,), from_thread.run)
+    mounted = Mounted(lambda: current_dsn(where), user, changes, url, (HTTPException,), from_thread.run)
     threads = CapacityLimiter(THREADS)
 
     def respond(visit: Visit, scope: Scope, receive: Receive) -> Response:

@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 from flask import Blueprint, Request, Response, request
 from werkzeug.exceptions import HTTPException
 
+from jobrunner.db.dsn_function import current_dsn
 from jobrunner.deploy.api import dsn_of
 from jobrunner.web.mounted import Mounted, Refused
 from jobrunner.web.visit import Visit
@@ -31,7 +32,7 @@ def dashboard(
         app.register_blueprint(dashboard(dsn, user=staff_name), url_prefix="/admin/jobs")
     """
     where = dsn_of(dsn)
-    mounted = Mounted(lambda: where, user, changes, url, (HTTPException,))
+    mounted = Mounted(lambda: current_dsn(where), user, changes, url, (HTTPException,))
     blueprint = Blueprint("jobs_dashboard", __name__)
 
     @blueprint.route("/", methods=["GET", "POST"])

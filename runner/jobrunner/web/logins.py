@@ -13,6 +13,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from jobrunner import schema
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target, detect
+from jobrunner.db.dsn_function import Dsn, current_dsn
 from jobrunner.db.queries.dashboard import READ_ONLY, Person, act, is_bound_login, person, read_only
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
@@ -79,7 +80,7 @@ class Login:
 class Logins:
     """Everybody who is logged in, by the secret in their cookie."""
 
-    def __init__(self, dsn: str, *, trusting: bool = False, idle_seconds: float = IDLE_SECONDS) -> None:
+    def __init__(self, dsn: Dsn, *, trusting: bool = False, idle_seconds: float = IDLE_SECONDS) -> None:
         self._dsn, self._trusting, self._idle_seconds = dsn, trusting, idle_seconds
         self._logins: dict[str, Login] = {}
 
@@ -129,7 +130,7 @@ class Logins:
 
     def _login_dsn(self, user: str, password: str) -> str:
         """Return the connection string of a person: the server is ours, all else is theirs."""
-        given = {key: value for key, value in conninfo_to_dict(self._dsn).items() if value is not None}
+        given = {key: value for key, value in conninfo_to_dict(current_dsn(self._dsn)).items() if value is not None}
         asked = {} if self._trusting else {"require_auth": ASKED}
         # libpq would take an empty password for a missing one, and use PGPASSWORD
         theirs = {"user": user, "password": password or "-"}
@@ -148,5 +149,6 @@ def read_only_target(target: Target) -> Target:
     """Make a direct session read-only from its start. A pooler refuses that option."""
     if target.pooler:
         return target
-    options = f"{conninfo_to_dict(target.dsn).get('options', '')} {READ_ONLY}".strip()
-    return Target(make_conninfo(target.dsn, options=options))
+    dsn = current_dsn(target.dsn)
+    options = f"{conninfo_to_dict(dsn).get('options', '')} {READ_ONLY}".strip()
+    return Target(make_conninfo(dsn, options=options))

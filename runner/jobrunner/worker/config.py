@@ -42,6 +42,7 @@ class RunnerConfig:
     # Under a supervisor, a handler calls this to have its process replaced before another job starts there.
     retire_damaged: Callable[[], None] = lambda: None
     embedded: bool = False  # the process belongs to an application
+    outlasts_lockout: bool = False  # it serves one of several databases, so it waits where others exit
     queues: tuple[str, ...] = ()  # those of --queues, which has selected the handlers
     process_index: int = 0  # among a supervisor's children; a replacement gets that of its predecessor
 

@@ -13,6 +13,7 @@ from functools import partial
 from typing import TypeVar
 
 from jobrunner.db.connect import Target, detect
+from jobrunner.db.dsn_function import Dsn
 from jobrunner.errors import UnfinishedError
 from jobrunner.job import Handler
 from jobrunner.lifespan import yielding_to
@@ -26,7 +27,7 @@ T = TypeVar("T")
 
 @asynccontextmanager
 async def running(
-    dsn: str, handlers: Mapping[str, Handler], *, concurrency: int = 4, grace: float = 30.0
+    dsn: Dsn, handlers: Mapping[str, Handler], *, concurrency: int = 4, grace: float = 30.0
 ) -> AsyncIterator[Runner]:
     """Run jobs for the duration of an `async with` block. Signals and logging are left to the application.
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from datetime import UTC, datetime
@@ -15,10 +14,12 @@ from psycopg import errors
 
 from jobrunner import schema
 from jobrunner.cli.common import AsJson, Dsn, Pooler
+from jobrunner.cli.dsn_from import find_dsn
 from jobrunner.cli.output import show
+from jobrunner.db import dsn_function
 from jobrunner.db.call import INCOMPLETE_REMEDY, first_line, is_schema_incomplete
 from jobrunner.db.connect import Target, detect
-from jobrunner.db.dsn import connect_error, resolve_dsn
+from jobrunner.db.dsn import connect_error
 from jobrunner.db.queries import bookkeeping, inspect
 from jobrunner.db.queries.copies import losses
 from jobrunner.db.queries.operator import job_health
@@ -51,7 +52,7 @@ def doctor(
     strict: Annotated[bool, typer.Option("--strict", help="Also fail on a warning.")] = False,
 ) -> None:
     """Check the connection, schema, privileges, maintenance and server. The exit code is 1 if a check fails."""
-    where = resolve_dsn(dsn, os.environ)
+    where = find_dsn(dsn)
     target = Target(where, pooler)
     with suppress(psycopg.OperationalError):  # the connection check reports it
         target = detect(target)
@@ -64,7 +65,7 @@ def doctor(
         raise JobrunnerError(f"failed checks: {', '.join(dict.fromkeys(failed))}: see the remedies above")
 
 
-def examine(session: Session, dsn: str, *, pooler: bool) -> Iterator[Finding]:
+def examine(session: Session, dsn: dsn_function.Dsn, *, pooler: bool) -> Iterator[Finding]:
     """Run the checks one after the other; end early if the rest cannot be checked."""
     try:
         conn = session.connection()
@@ -143,7 +144,7 @@ def schema_version(session: Session) -> Finding:
     return Finding("schema", OK, f"version {schema.SCHEMA_VERSION}")
 
 
-def schema_files(session: Session, dsn: str) -> Finding:
+def schema_files(session: Session, dsn: dsn_function.Dsn) -> Finding:
     """Check that the installed files are those of this package; only an owner of the schema can."""
     try:
         report = schema.check(dsn)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import suppress
 from time import sleep
 from typing import Annotated
@@ -10,9 +9,9 @@ from typing import Annotated
 import typer
 
 from jobrunner.cli.common import Dsn
+from jobrunner.cli.dsn_from import find_dsn
 from jobrunner.cli.session import open_session
 from jobrunner.db.connect import Target, detect
-from jobrunner.db.dsn import resolve_dsn
 from jobrunner.db.queries.metrics import job_metrics
 
 
@@ -30,7 +29,7 @@ def exporter(
     with open_session(dsn, "mdm_monitor") as session:
         session.run(job_metrics())  # reports a missing schema or role now, instead of at the first scrape
     registry = CollectorRegistry()
-    with gauges(detect(Target(resolve_dsn(dsn, os.environ))), tenant_label=tenant_label) as collector:
+    with gauges(detect(Target(find_dsn(dsn))), tenant_label=tenant_label) as collector:
         registry.register(collector)
         health = Health(ready=lambda: True)
         with served(host, port, registry, health, options="--port or --host"), suppress(KeyboardInterrupt):

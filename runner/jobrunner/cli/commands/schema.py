@@ -17,8 +17,9 @@ from jobrunner.cli.actions import confirmed
 from jobrunner.cli.commands.kinds import show_registered
 from jobrunner.cli.common import AsJson, Dsn, names
 from jobrunner.cli.discovery import load_handlers
+from jobrunner.cli.dsn_from import find_dsn
 from jobrunner.cli.output import show_json
-from jobrunner.db.dsn import resolve_dsn
+from jobrunner.db import dsn_function
 from jobrunner.deploy.installation import find_installation
 from jobrunner.deploy.registration import RegisteredLimit, register
 from jobrunner.errors import JobrunnerError, SchemaError, UsageError
@@ -62,7 +63,7 @@ def migrate(
             raise UsageError("--sql only prints SQL: leave out --check and --json")
         _print_utf8(schema.plain_sql(engine_only=engine, no_roles=no_roles))
         return
-    where = resolve_dsn(dsn, os.environ)
+    where = find_dsn(dsn)
     if check and modules:
         raise UsageError("--check does not compare handlers: leave out --handlers")
     declared = _declared_in(modules) if modules else {}  # first, so that a broken module changes nothing
@@ -121,7 +122,7 @@ def _declared_in(modules: list[str]) -> dict[str, Handler]:
     return handlers
 
 
-def _check(dsn: str, *, engine_only: bool, no_roles: bool, as_json: bool) -> None:
+def _check(dsn: dsn_function.Dsn, *, engine_only: bool, no_roles: bool, as_json: bool) -> None:
     report = schema.check(dsn, engine_only=engine_only, no_roles=no_roles)
     if as_json:
         show_json(_as_json(report))
@@ -165,7 +166,7 @@ def uninstall(
     ] = False,
 ) -> None:
     """Remove mdm jobs and its job history from the database. Refuses while jobs are pending or running."""
-    where = resolve_dsn(dsn, os.environ)
+    where = find_dsn(dsn)
     _show_removal(schema.uninstall(where, dry_run=True))
     if yes or confirmed("Remove all of this?"):
         schema.uninstall(where)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Annotated, Final
@@ -10,7 +9,7 @@ from typing import Annotated, Final
 import typer
 
 from jobrunner.cli.common import Dsn
-from jobrunner.db.dsn import resolve_dsn
+from jobrunner.cli.dsn_from import find_dsn
 from jobrunner.errors import UsageError
 
 PORT: Final = 8017
@@ -35,7 +34,7 @@ def web(
     dsn: Dsn = None,
 ) -> None:
     """Start the web dashboard. Users log in with a database login and have its privileges."""
-    where = resolve_dsn(dsn, os.environ)
+    where = find_dsn(dsn)
     try:
         import uvicorn
 

@@ -75,6 +75,7 @@ def run(
         ),
     ] = None,
     dsn: common.Dsn = None,
+    dsn_from: common.DsnFrom = None,
     database: common.Databases = None,
     listen_dsn: Annotated[
         str | None, typer.Option(help="Direct connection for LISTEN, if --dsn leads to a pooler.")
@@ -142,6 +143,7 @@ def run(
         handlers=handlers,
         exec=exec,
         dsn=dsn,
+        dsn_from=dsn_from,
         database=database,
         listen_dsn=listen_dsn,
         pooler=pooler,

@@ -18,6 +18,8 @@ from jobrunner.cli.run.signals import on_stop_signal, reset_in_children
 from jobrunner.cli.run.startup import look_up_kinds, warn_of_missing_handlers
 from jobrunner.cli.tenants import served_tenants
 from jobrunner.db.connect import Target, detect
+from jobrunner.db.dsn import with_login_of
+from jobrunner.db.dsn_function import Dsn
 from jobrunner.deploy import django_setup
 from jobrunner.deploy.django_database import warn_of_other_database
 from jobrunner.execution.environment import able
@@ -54,12 +56,12 @@ class RunnerOptions:
     log_level: int
 
 
-def make_config(options: RunnerOptions, dsn: str) -> RunnerConfig:
+def make_config(options: RunnerOptions, dsn: Dsn) -> RunnerConfig:
     """Import the handlers, and look up their kinds and the tenants in the database."""
     target = _target(Target(dsn, options.pooler))
     listen = None if target.pooler else target
     if options.listen_dsn:
-        listen = Target(options.listen_dsn)
+        listen = Target(with_login_of(dsn, options.listen_dsn))
     try:
         known = load_handlers(options.modules) | load_programs(options.programs)
     finally:

@@ -14,13 +14,15 @@ from jobrunner import logs
 from jobrunner.cli import common, environment
 from jobrunner.cli.actions import jobs_text
 from jobrunner.cli.databases import read_databases
+from jobrunner.cli.dsn_from import either, find_dsn
 from jobrunner.cli.run.caps import read_caps
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_process
 from jobrunner.cli.run.reload import follow_parent, run_reloading
 from jobrunner.cli.run.signals import die_of_sigterm_as_pid_1
 from jobrunner.cli.run.stdout import managed_output
 from jobrunner.cli.run.supervise import supervise
-from jobrunner.db.dsn import checked_dsn, resolve_dsn
+from jobrunner.db.dsn import checked_dsn
+from jobrunner.db.dsn_function import Dsn
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.metrics.exporter import Export
 from jobrunner.platforms import require_unix
@@ -48,6 +50,7 @@ def start(
     handlers: list[str] | None,
     exec: list[str] | None,
     dsn: str | None,
+    dsn_from: str | None,
     database: list[str] | None,
     listen_dsn: str | None,
     pooler: bool,
@@ -93,14 +96,15 @@ def start(
         log_level=level,
     )
     export = Export(metrics_host, metrics_port, tenant_label) if metrics_port is not None else None
-    dsns: dict[str | None, str] = dict(read_databases(database, dsn).items())
+    dsn = either(dsn, dsn_from)
+    dsns: dict[str | None, Dsn] = dict(read_databases(database, dsn).items())
     if dsns:  # they may come from the environment
         require_unix("--database")
     with managed_output(), logs.guarded():
         if dsns or processes or max_jobs or max_memory:
-            dead = supervise(options, dsns or {None: resolve_dsn(dsn, os.environ)}, processes or 1, export)
+            dead = supervise(options, dsns or {None: find_dsn(dsn)}, processes or 1, export)
         else:
-            dead = run_process(make_config(options, resolve_dsn(dsn, os.environ)), export)
+            dead = run_process(make_config(options, find_dsn(dsn)), export)
     if dead and fail_on_dead:
         raise JobrunnerError(f"{jobs_text(dead)} died: see `jobrunner dlq list`")
 

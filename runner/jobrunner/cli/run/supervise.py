@@ -16,11 +16,14 @@ from jobrunner import logs
 from jobrunner.cli.common import DATABASE_VARIABLE
 from jobrunner.cli.discovery import load_handlers
 from jobrunner.cli.failures import command_error
+from jobrunner.cli.run.child_dsn import SentDsn, for_child, in_child
 from jobrunner.cli.run.lifecycle import Herald, Lifecycle, lifecycles
 from jobrunner.cli.run.main_thread import MainThread
 from jobrunner.cli.run.process import RunnerOptions, make_config, run_with_progress
 from jobrunner.cli.run.signals import exit_process, on_stop_signal, reset_in_children, stop_on_signal
 from jobrunner.cli.run.stdout import managed_output
+from jobrunner.db.dsn import FUNCTION_VARIABLE
+from jobrunner.db.dsn_function import Dsn, current_dsn
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.launcher import child_command
 from jobrunner.metrics.exporter import Export
@@ -44,16 +47,16 @@ class Assignment:
 
     options: RunnerOptions
     name: str | None
-    dsn: str
+    dsn: SentDsn
     metered: bool
 
 
-def supervise(options: RunnerOptions, dsns: Mapping[str | None, str], processes: int, export: Export | None) -> int:
+def supervise(options: RunnerOptions, dsns: Mapping[str | None, Dsn], processes: int, export: Export | None) -> int:
     """Run `processes` children for each database until they finish. Returns how many jobs were dead-lettered."""
     started_at = monotonic()
     _check(options, len(dsns), processes)
     served = [
-        Database(name, dsn, _environ(name, dsn), Assignment(options, name, dsn, export is not None))
+        Database(name, dsn, _environ(name, dsn), Assignment(options, name, for_child(dsn), export is not None))
         for name, dsn in dsns.items()
     ]
     command = [*child_command("-c", CHILD), CHILD_OPTION]
@@ -67,12 +70,12 @@ def supervise(options: RunnerOptions, dsns: Mapping[str | None, str], processes:
 
 def _lead(supervisor: Supervisor, options: RunnerOptions, processes: int) -> list[Lifecycle]:
     """Import the handlers here too, if a child has found that they listen to the events of the whole command."""
-    started = supervisor.observed
-    if started is None:
+    target = supervisor.observed
+    if target is None:
         return []
     found = lifecycles(load_handlers(options.modules))
     for each in found:
-        each.lead(started.target, processes, options.queues)
+        each.lead(target, processes, options.queues)
     return found
 
 
@@ -98,7 +101,8 @@ def _run_assignment(assignment: Assignment, link: Link) -> None:
     def retire_damaged() -> None:
         runner.retire_damaged()
 
-    config = make_config(options, assignment.dsn)
+    config = make_config(options, in_child(assignment.dsn))
+    config = replace(config, outlasts_lockout=assignment.name is not None)
     config = replace(config, supervised=True, process_index=link.index, retire_damaged=retire_damaged)
     reset_in_children()
     main_thread = MainThread(config)
@@ -117,10 +121,11 @@ def _check(options: RunnerOptions, database_count: int, processes: int) -> None:
             raise UsageError(f"{name} belongs to one database: leave it out, or run a command for each database")
 
 
-def _environ(name: str | None, dsn: str) -> dict[str, str]:
+def _environ(name: str | None, dsn: Dsn) -> dict[str, str]:
     """Let handlers that open their own connections find the database that their jobs come from."""
     environ = dict(os.environ)
     if name is not None:
         environ.pop(DATABASE_VARIABLE, None)
-        environ |= {"JOBRUNNER_DSN": dsn, "JOBRUNNER_DATABASE_NAME": name}
+        environ.pop(FUNCTION_VARIABLE, None)  # it would win over JOBRUNNER_DSN
+        environ |= {"JOBRUNNER_DSN": current_dsn(dsn), "JOBRUNNER_DATABASE_NAME": name}
     return environ

@@ -74,6 +74,11 @@ class Committer(Service):
         """How many of the jobs that wait for their commit count against the concurrency, so that none pile up."""
         return max(0, self._inbox.qsize() + self._grouped - self._allowance) + self._alone.backlog
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no job waits for its commit."""
+        return self._inbox.empty() and not self._grouped and self._alone.is_idle
+
     def submit(self, job: Uncommitted) -> None:
         """Take over a job whose handler has returned, or waits."""
         waits = job.outcome.waits

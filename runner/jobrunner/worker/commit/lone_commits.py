@@ -94,6 +94,10 @@ class LoneCommits:
         """How many jobs exceed the threads. A few blocked jobs must not keep the runner from claiming others."""
         return max(0, self._count - THREADS)
 
+    @property
+    def is_idle(self) -> bool:
+        return self._count == 0
+
     def submit(self, job: Uncommitted) -> None:
         retry = CompletionRetry(partial(note_rejected, job.lease), self._runtime.stopping, holds_transaction=False)
         with self._changed:

@@ -17,8 +17,11 @@ from django.db import connections
 from jobrunner import __version__
 from jobrunner.cli.main import execute, main
 from jobrunner.cli.run.supervise import CHILD_OPTION, run_child
+from jobrunner.db.connect_failures import DsnError
+from jobrunner.db.dsn import FUNCTION_VARIABLE, connect_error
+from jobrunner.db.dsn_function import DsnFunction
 from jobrunner.deploy.django_setup import APP
-from jobrunner.django.config import dsn, manage_py
+from jobrunner.django.config import dsn_function, manage_py
 from jobrunner.launcher import launched_by, python
 
 HELP_OPTIONS: Final = ("-h", "--help")
@@ -64,12 +67,30 @@ class Command(BaseCommand):
         if CHILD_OPTION in args:  # the supervisor has set the environment, which may name another database
             with launched_by(manage_py()):
                 run_child()
-        with _project_environment(list(args)) as argv, launched_by(manage_py(_child_command(argv, args))):
+        database, dsn = _project_database()
+        with (
+            _project_environment(list(args), dsn) as argv,
+            launched_by(manage_py(_child_command(argv, args), database)),
+        ):
             if self._called_from_command_line:
                 main()
             code = execute(list(args))
         if code:
             raise CommandError(f"jobrunner exited with code {code}", returncode=code)
+
+
+def _project_database() -> tuple[DsnFunction, str]:
+    """Return the function for the project's DSN, and its first result. Raises CommandError."""
+    try:
+        database = dsn_function()
+        return database, database()
+    except ImproperlyConfigured as error:
+        raise CommandError(str(error)) from error
+    except DsnError as error:
+        if isinstance(error.raised, ImproperlyConfigured):
+            raise CommandError(str(error.raised)) from error.raised
+        failure = connect_error(error)
+        raise CommandError(str(failure), returncode=failure.exit_code) from error
 
 
 def _child_command(argv: Sequence[str], arguments: Sequence[str]) -> list[str] | None:
@@ -101,20 +122,18 @@ def _without(arguments: Sequence[str], removed: Sequence[str]) -> list[str]:
 
 
 @contextmanager
-def _project_environment(arguments: list[str]) -> Iterator[list[str]]:
+def _project_environment(arguments: list[str], dsn: str) -> Iterator[list[str]]:
     """Describe the project in the environment, where child processes find it too. Yields the original `sys.argv`."""
     modules = dict.fromkeys([APP, *os.environ.get("JOBRUNNER_HANDLERS", "").split()])
-    try:
-        variables = {
-            "JOBRUNNER_DSN": dsn(),
-            "JOBRUNNER_HANDLERS": " ".join(modules),
-            "PYTHONPATH": os.pathsep.join(_project_paths()),
-        }
-    except ImproperlyConfigured as error:
-        raise CommandError(str(error)) from error
-    previous = {name: os.environ[name] for name in variables if name in os.environ}
+    variables = {
+        "JOBRUNNER_DSN": dsn,
+        "JOBRUNNER_HANDLERS": " ".join(modules),
+        "PYTHONPATH": os.pathsep.join(_project_paths()),
+    }
+    previous = {name: os.environ[name] for name in (*variables, FUNCTION_VARIABLE) if name in os.environ}
     previous_argv = sys.argv
     os.environ.update(variables)
+    os.environ.pop(FUNCTION_VARIABLE, None)  # it would win over JOBRUNNER_DSN
     sys.argv = ["jobrunner", *arguments]
     try:
         yield previous_argv

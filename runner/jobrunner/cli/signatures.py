@@ -1,0 +1,17 @@
+"""Gives a subcommand's wrapper an option that the subcommand's own function does not have."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+
+def add_option(wrapper: Callable[..., None], name: str, annotation: Any, *, after: str) -> None:
+    """Add a parameter to the signature and annotations of a wrapper, from which Typer reads a command's options."""
+    signature = inspect.signature(wrapper, eval_str=True)
+    parameters = list(signature.parameters.values())
+    position = list(signature.parameters).index(after)
+    parameters.insert(position + 1, parameters[position].replace(name=name, annotation=annotation, default=None))
+    vars(wrapper)["__signature__"] = signature.replace(parameters=parameters)
+    wrapper.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
