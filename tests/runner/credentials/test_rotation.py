@@ -178,6 +178,6 @@ def test_web_logs_in_as_the_visitor(guarded_server, login):
     logins = Logins(dsn_of(lambda: make_conninfo(guarded_server[1].dsn(), password=login.password)))
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         logins.open(login.user, "wrong")
-    session = logins.find(logins.open(login.user, login.password)).session
+    session = logins.find(logins.open(login.user, login.password))._session
     assert session.connection().info.user == login.user
     logins.close_all()
