@@ -29,6 +29,7 @@ APPLICATION: Final = """
 MIGRATIONS: Final = ("alter table public.item add note text", "alter table public.item alter price type numeric")
 JOBS_BETWEEN: Final = 40  # enough for a driver to prepare the handler's statements on each worker's connection
 COUNT: Final = "select count(*) from mdm.aa_job where status::text = any(%s)"
+OLDER_TRANSACTIONS: Final = "select count(*) from pg_stat_activity where usename = %s and xact_start < %s"
 
 
 def run(world: World, _: Connection) -> None:
@@ -70,6 +71,8 @@ def _change_password(conn: Connection, login: Login) -> None:
     """Also make the runner log in again, at a moment when that interrupts no job's transaction."""
     login.rotate()
     call(conn, "pause_kind", job_kind=KIND)
+    paused_at = value(conn, "select now()")
+    eventually(lambda: not value(conn, OLDER_TRANSACTIONS, login.user, paused_at))  # such as a claim in flight
     eventually(lambda: not value(conn, COUNT, ["running"]))
     login.end_sessions()
     call(conn, "resume_kind", job_kind=KIND)
