@@ -14,6 +14,7 @@ from chaos.swarm.features import REACTION, SHARED_LIMIT, SIGNALS
 from chaos.swarm.program import SIGNAL_VALUE
 
 OWN_TRANSACTIONS: Final = ("cleanup", "migrate")  # these actions commit by themselves
+EXCLUSIVE: Final = "exclusive"  # the name of each tenant's schedule with overlap=False
 # Conditions by which an operator chooses a job.
 ANY: Final = "true"
 PENDING: Final = "status = 'pending'"
@@ -55,10 +56,11 @@ class Actions:
         callback = self.app.new(self.event.callback, self.event.tenant)
         return self.jobs.enqueue_batch(self.conn, self._new_jobs(), then=callback)
 
-    def schedule(self) -> None:
+    def schedule(self) -> str:
         [job] = self._new_jobs()
         name = self._choose_schedule()
-        self.jobs.schedules.set(self.conn, name, "2s", job, min_interval="1s", overlap=name == "overlapping")
+        self.jobs.schedules.set(self.conn, name, "2s", job, min_interval="1s", overlap=name != EXCLUSIVE)
+        return name
 
     def run_schedule(self) -> Any:
         return self.jobs.schedules.run(self.conn, self._choose_schedule(), tenant_id=self.event.tenant)
@@ -151,7 +153,7 @@ class Actions:
         return [self.app.new(spec, self.event.tenant) for spec in self.event.jobs]
 
     def _choose_schedule(self) -> str:
-        return self.event.random.choice(["overlapping", "exclusive"])
+        return self.event.random.choice(["overlapping", EXCLUSIVE])
 
     def _choose_job(self, *conditions: str) -> int | None:
         """The event's job. Unless it has one, choose one of the conditions, and then a job that meets it."""

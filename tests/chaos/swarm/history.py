@@ -141,6 +141,7 @@ class History:
             for previous, version in pairwise(versions):
                 version.previous = previous
                 previous.until = version.at
+        self.inserts = [versions[0] for versions in self.jobs.values()]
         self.transitions = [each for each in self.versions if each.former_status not in (None, each.status)]
         # By lease number, the versions with which each attempt began and ended.
         self.claims = {each.lease_no: each for each in self.transitions if each.status == "running"}
@@ -185,6 +186,12 @@ class History:
     def last_version(self, job_id: int) -> Version:
         """The job as it is, or as it was before its deletion."""
         return next(version for version in reversed(self.jobs[job_id]) if version.status != "deleted")
+
+    def inserted_successors(self, done: Version) -> list[Version]:
+        """The new jobs for this job's `continue_with`. Runs of a schedule that finish together each get all."""
+        if not (done.has_succeeded and done.successor):
+            return []
+        return [job for job in self.inserts if (job.xid, job.uid) == (done.xid, done.successor["uid"])]
 
     def had(self, *names: str) -> bool:
         """Whether any of these actions, faults or planned errors happened."""

@@ -23,6 +23,7 @@ ORACLES: Final = (
     workflows.restarts,
     workflows.outcomes,
     workflows.families,
+    workflows.no_overlap,
     traces.quiet_logs,
     traces.bookkeeping,
     traces.erased,  # last, because it deletes the jobs

@@ -48,11 +48,10 @@ def _chunks(job: Version) -> set[Effect]:
 def enqueued_once(history: History) -> Iterator[str]:
     """Acknowledged jobs exist, and rolled back ones do not. Children and successors are enqueued once."""
     yield from _requests_stored(history)
-    inserted = [versions[0] for versions in history.jobs.values()]
-    for (parent, uid), count in Counter((job.payload.get("parent"), job.uid) for job in inserted).items():
+    for (parent, uid), count in Counter((job.payload.get("parent"), job.uid) for job in history.inserts).items():
         if parent and count > 1 + history.replays[parent]:
             yield f"job {parent} has enqueued its child with uid {uid} {count} times"
-    yield from _successors_inserted(history, inserted)
+    yield from _successors_inserted(history)
 
 
 def _requests_stored(history: History) -> Iterator[str]:
@@ -68,18 +67,17 @@ def _requests_stored(history: History) -> Iterator[str]:
                 yield f"job {job_id} with uid {spec['uid']} was acknowledged, but not stored"
 
 
-def _successors_inserted(history: History, inserted: list[Version]) -> Iterator[str]:
+def _successors_inserted(history: History) -> Iterator[str]:
     """Only a key that the handler names, or one that stays in its kind, may lead to a job that exists."""
-    found = Counter((job.xid, job.uid) for job in inserted)
     # The runs of a schedule have the same uid, and can finish in one transaction.
     continued = grouped(
         (job for job in history.transitions if job.has_succeeded and job.successor), lambda job: (job.xid, job.uid)
     )
-    for (xid, _), jobs in continued.items():
+    for jobs in continued.values():
         successor = jobs[0].successor
         assert successor
         may_exist = "key" in successor["options"] or any(job.key and job.kind == successor["kind"] for job in jobs)
-        count = found[xid, successor["uid"]]
+        count = len(history.inserted_successors(jobs[0]))
         if count > len(jobs) or (count < len(jobs) and not may_exist):
             yield f"jobs {[job.id for job in jobs]} have {count} successors"
 
@@ -146,9 +144,8 @@ def expiry(history: History) -> Iterator[str]:
 
 def reactions(history: History) -> Iterator[str]:
     """Each death and expiry has one on_death job, and so has each cancellation under react_to_cancel."""
-    inserted = [versions[0] for versions in history.jobs.values()]
-    counts = Counter(job.payload["dead"]["id"] for job in inserted if job.kind == REACTION)
-    for job in inserted:
+    counts = Counter(job.payload["dead"]["id"] for job in history.inserts if job.kind == REACTION)
+    for job in history.inserts:
         if job.tenant in history.purged_tenants or not history.declared(job.kind, "on_death"):
             continue
         due = [_may_react(history, version) for version in history.jobs[job.id] if version.is_failure]

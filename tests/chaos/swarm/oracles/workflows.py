@@ -1,11 +1,13 @@
-"""Steps, waits and batches give the right answers, at the right time."""
+"""Steps and waits give the right answers, and callbacks and schedules wait for whole workflows."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
 
-from chaos.swarm.history import History, LogLine, grouped
+from chaos.swarm.actions import EXCLUSIVE
+from chaos.swarm.event import Event
+from chaos.swarm.history import LAG_SECONDS, History, LogLine, Version, grouped
 from chaos.swarm.plan import Json
 from chaos.swarm.program import SIGNAL_VALUE
 
@@ -58,7 +60,7 @@ def _is_result_of(history: History, item: Json, result: Any, at: float) -> bool:
 
 
 def families(history: History) -> Iterator[str]:
-    """A callback waits for the members of its batch, and the end of a parent cancels its children without a key."""
+    """A callback waits for its members' workflows, and cancelling a parent cancels its children without a key."""
     yield from _early_callbacks(history)
     children = grouped(history.versions, lambda version: version.payload.get("parent"))
     for end in history.transitions:
@@ -75,15 +77,46 @@ def _early_callbacks(history: History) -> Iterator[str]:
     for batch in history.events:
         if batch.do != "batch" or not batch.has_committed:
             continue
-        uids = {spec["uid"] for spec in batch.jobs}
-        members = [versions for versions in history.jobs.values() if versions and versions[0].uid in uids]
+        members = [job_id for spec in batch.jobs if (job_id := _member(history, batch, spec))]
         for claim in claims[batch.result]:
-            unfinished = [
-                versions[0].id
-                for versions in members
-                if all(each.is_unfinished for each in versions if each.at < claim.at)
-            ]
-            if unfinished:
-                yield f"callback {claim.id} ran before its members {unfinished} had ended"
-            if not 0 < sum(claim.payload["batch"].values()) <= len(uids):
-                yield f"callback {claim.id} got the counts {claim.payload['batch']} for {len(uids)} members"
+            if unfinished := [job_id for job_id in members if not _has_workflow_ended(history, job_id, claim.at)]:
+                yield f"callback {claim.id} ran before the workflows of its members {unfinished} had ended"
+            if not 0 < sum(claim.payload["batch"].values()) <= len(batch.jobs):
+                yield f"callback {claim.id} got the counts {claim.payload['batch']} for {len(batch.jobs)} members"
+
+
+def _member(history: History, batch: Event, spec: Json) -> int | None:
+    """The job that a batch inserted, or else found under the key. None if a race leaves open which one it found."""
+    if inserted := [job.id for job in history.inserts if job.uid == spec["uid"]]:
+        return inserted[0]
+    full_key = (batch.tenant, spec["kind"], spec["options"]["key"])
+    newest = [job for job in history.inserts if job.full_key == full_key and job.at < batch.ended][-1]
+    return newest.id if newest.committed + LAG_SECONDS < batch.began else None
+
+
+def _has_workflow_ended(history: History, job_id: int, at: float) -> bool:
+    """Whether a job and its successors had ended by this time, even if one was then replayed."""
+    end = next((each for each in history.jobs[job_id] if not each.is_unfinished and each.at < at), None)
+    if end is None:
+        return False
+    successors = history.inserted_successors(end)
+    return not successors or any(_has_workflow_ended(history, each.id, at) for each in successors)
+
+
+def no_overlap(history: History) -> Iterator[str]:
+    """A schedule with overlap=False starts no run while a job of another run is unfinished."""
+    declared = [event for event in history.events if event.do == "schedule" and event.result == EXCLUSIVE]
+    uids = {event.jobs[0]["uid"] for event in declared}
+    for runs in grouped((job for job in history.inserts if job.uid in uids), lambda job: job.tenant).values():
+        versions = [version for run in runs for version in _workflow_versions(history, run.id)]
+        for run in runs:
+            for other in versions:
+                if other.is_unfinished and other.committed + LAG_SECONDS < run.began and run.committed < other.until:
+                    yield f"a schedule started job {run.id} while job {other.id} was {other.status}"
+
+
+def _workflow_versions(history: History, job_id: int) -> Iterator[Version]:
+    for version in history.jobs[job_id]:
+        yield version
+        for successor in history.inserted_successors(version):
+            yield from _workflow_versions(history, successor.id)
