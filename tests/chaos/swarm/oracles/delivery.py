@@ -85,6 +85,10 @@ def _successors_inserted(history: History) -> Iterator[str]:
 def unique_keys(history: History) -> Iterator[str]:
     """A job is replaced only by a request with on_conflict="update", and no other request doubles an unfinished job."""
     conflicts = {spec["uid"]: spec["options"].get("on_conflict") for spec in job_specs(history.plan["events"])}
+    for done in history.transitions:
+        # A successor for which the handler names the job's own key is always an update.
+        if done.has_succeeded and done.key and done.successor and done.successor["options"].get("key") == done.key:
+            conflicts[done.successor["uid"]] = "update"
     of_key = grouped(history.versions, lambda version: version.full_key)
     for job in history.versions:
         on_conflict = conflicts.get(job.uid)
