@@ -7,6 +7,7 @@ import pytest
 
 from drivers import ASYNC, SYNC
 from factories.jobs import call, job, make_kind, make_tenant, refused, rows, value
+from factories.schedules import YEARLY
 from installed import bind_to_tenant
 from jobrunner import Jobs
 from jobrunner.client.default import awaited
@@ -56,7 +57,7 @@ def fire(conn):
 
 def test_run_has_the_options_of_the_schedule_and_leaves_its_next_time(conn, app, tenant):
     options = {"lock_key": "shop:7", "priority": 5, "max_attempts": 2, "context": {"by": "Ada"}}
-    made = schedules.set(app, "sync", "@yearly", sync.options(tenant_id=tenant, **options).new(3))
+    made = schedules.set(app, "sync", YEARLY, sync.options(tenant_id=tenant, **options).new(3))
     job_id = schedules.run(app, "sync", tenant_id=tenant)
     expected = {**options, "tenant_id": tenant, "payload": {"page": 3}}
     assert {name: job(conn, job_id)[name] for name in expected} == expected
@@ -68,7 +69,7 @@ def test_run_has_the_options_of_the_schedule_and_leaves_its_next_time(conn, app,
 
 
 def test_each_call_starts_a_run_if_they_may_overlap(conn, app):
-    schedules.set(app, "sync", "@yearly", sync.new())
+    schedules.set(app, "sync", YEARLY, sync.new())
     started = [schedules.run(app, "sync"), schedules.run(app, "sync")]
     assert job_ids(conn) == started
 

@@ -12,6 +12,7 @@ from psycopg.types.json import Jsonb
 
 from drivers import ASYNC, SYNC
 from factories.jobs import call, job, make_kind, make_tenant, refused, rows, value
+from factories.schedules import YEARLY
 from installed import bind_to_tenant
 from jobrunner import Jobs, ScheduleError, ScheduleStatus
 from jobrunner.client.default import awaited
@@ -53,8 +54,8 @@ async def use_everything(transaction, conn, tenant):
         with pytest.raises(ScheduleError):
             await awaited(schedules.preview(transaction, cron, timezone=zone))
     name = "ünï :x %s $1 {}"
-    made = await awaited(schedules.set(transaction, name, "@yearly", report_of(tenant)))
-    assert await awaited(schedules.preview(transaction, "@yearly", count=1)) == [made.next_at]
+    made = await awaited(schedules.set(transaction, name, YEARLY, report_of(tenant)))
+    assert await awaited(schedules.preview(transaction, YEARLY, count=1)) == [made.next_at]
     assert await awaited(schedules.pause(transaction, name, tenant_id=tenant)) is True
     assert (await awaited(schedules.get(transaction, name, tenant_id=tenant))).paused
     assert await awaited(schedules.resume(transaction, name, tenant_id=tenant)) is True
@@ -113,8 +114,8 @@ def test_set_replaces_everything_but_the_pause(conn, web, tenant):
 
 
 def test_repeated_set_changes_nothing(conn, web, tenant):
-    made = schedules.set(web, "yearly", "@yearly", report_of(tenant, lock_key="k"))
-    assert schedules.set(web, "yearly", "@yearly", report_of(tenant, lock_key="k")) == made
+    made = schedules.set(web, "yearly", YEARLY, report_of(tenant, lock_key="k"))
+    assert schedules.set(web, "yearly", YEARLY, report_of(tenant, lock_key="k")) == made
     audited = rows(conn, "select session_role from mdm.aa_audit_log where object_type = 'job_schedule'")
     assert audited == [{"session_role": "test_mdm_producer"}]
 
@@ -134,9 +135,9 @@ def test_tenants_can_use_the_same_name(conn, web, tenant):
 def test_default_connection_can_be_left_out(web):
     default = Jobs(connection=lambda: web).schedules
     for name in ("b", "a"):
-        default.set(name, "@yearly", report.new(7))
+        default.set(name, YEARLY, report.new(7))
     assert [each.name for each in default.list()] == ["a", "b"]
-    assert default.preview("@yearly", count=1) == [default.get("a").next_at]
+    assert default.preview(YEARLY, count=1) == [default.get("a").next_at]
     assert [default.pause("a"), default.resume("a"), default.drop("a")] == [True] * 3
 
 
@@ -193,7 +194,7 @@ def test_open_transaction_does_not_hold_up_the_schedule_of_an_operator(conn, web
 @pytest.mark.parametrize("mode", ["deploy", "start", "overwrite"])
 def test_deployments_leave_the_schedules_alone(conn, dsn, web, tenant, mode):
     for each in (tenant, None):
-        schedules.set(web, "report", "@yearly", report_of(each))
+        schedules.set(web, "report", YEARLY, report_of(each))
     before = rows(conn, STORED)
     for cron in ("@daily", "@hourly", None):
         [(_, outcome)] = register(dsn, declaring(cron), mode=mode)
@@ -202,7 +203,7 @@ def test_deployments_leave_the_schedules_alone(conn, dsn, web, tenant, mode):
 
 
 def test_declared_schedule_gets_its_name_once_that_is_free(conn, dsn, web):
-    schedules.set(web, "report", "@yearly", report.new(7))
+    schedules.set(web, "report", YEARLY, report.new(7))
     register(dsn, declaring("@daily"))
     schedules.drop(web, "report")
     register(dsn, declaring("@daily"), mode="overwrite")
@@ -211,7 +212,7 @@ def test_declared_schedule_gets_its_name_once_that_is_free(conn, dsn, web):
 
 def test_deployment_reports_a_missing_handler_once_for_all_schedules(dsn, web):
     for name in ("a", "b", "c"):
-        schedules.set(web, name, "@yearly", report.new(7))
+        schedules.set(web, name, YEARLY, report.new(7))
     code = Jobs()
     code.handler("other")(lambda: None)
     [_, (kind, outcome)] = register(dsn, code)
@@ -223,9 +224,9 @@ def test_renaming_a_handler_names_its_schedules_while_the_old_runner_is_up(conn,
     register(dsn, jobs)
     conn.execute("select mdm.announce_runner('host/1/1', '{report}', null, false)")
     for name, owner in (("daily", tenant), ("daily", None), ("two words", tenant)):
-        schedules.set(web, name, "@yearly", report_of(owner))
+        schedules.set(web, name, YEARLY, report_of(owner))
     schedules.pause(web, "two words", tenant_id=tenant)
-    call(conn, "set_schedule", name="audit", cron="@yearly", job_kind="report")
+    call(conn, "set_schedule", name="audit", cron=YEARLY, job_kind="report")
     renamed = Jobs()
     renamed.handler("send_report")(lambda: None)
     [_, operators, customers] = register(dsn, renamed)

@@ -26,6 +26,7 @@ from factories.jobs import (
     value,
     violations,
 )
+from factories.schedules import YEARLY
 from factories.waits import wait
 from incli import run
 from runnerkit import eventually
@@ -150,7 +151,7 @@ def test_schedules_fire_at_every_call_and_maintenance_when_it_is_due(conn, worke
     conn.execute("update mdm.aa_job set completed_at = '2020-01-01Z' where id = %s", [done["id"]])
     age(conn, crashed["id"])
     expired = enqueue(conn, KIND, available_at="2020-01-01Z")
-    call(conn, "set_schedule", name="s", cron="1 hour", job_kind=KIND)
+    call(conn, "set_schedule", name="s", cron=YEARLY, job_kind=KIND)
     conn.execute("update mdm.aa_job_schedule set next_at = now(), due_at = now()")
     conn.execute("update mdm.aa_job_upkeep set last_at = clock_timestamp()")
     assert beat(worker)["due"] == 1
@@ -220,7 +221,7 @@ def test_failing_timers_leave_the_answer(conn, connect, worker):
     beat(worker)
     warnings = []
     worker.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
-    call(conn, "set_schedule", name="s", cron="1 hour", job_kind=KIND)
+    call(conn, "set_schedule", name="s", cron=YEARLY, job_kind=KIND)
     conn.execute("update mdm.aa_job_schedule set next_at = now(), due_at = now()")
     conn.execute("""
         create function public.refuse() returns trigger language plpgsql as $$ begin raise 'broken'; end $$;

@@ -4,8 +4,8 @@ import pytest
 
 from factories.floors import report_old_snapshot
 from factories.jobs import make_tenant, value
+from factories.schedules import YEARLY
 
-YEARLY = "0 9 1 1 *"
 BACKLOGS = "select count(*) from mdm.aa_job_schedule_backlog"
 
 

@@ -1,15 +1,13 @@
 """Schedules keep their due runs when they change, and recover when the clock changes."""
 
-from datetime import UTC, datetime
-
 import pytest
 from psycopg.types.json import Jsonb
 
 from factories.jobs import call, claim, finish, statuses, value
+from factories.schedules import FAR_MONTH, PAST_RUNS, YEARLY
 from runnerkit import eventually
 from sessions import background, result, wait_until_blocked
 
-LEAP_DAY = "0 0 29 2 *"
 CHANGES = {
     "set_schedule": lambda conn, **settings: call(conn, "set_schedule", name="s", job_kind="s", **settings),
     "alter_schedule": lambda conn, **settings: call(conn, "alter_schedule", name="s", settings=Jsonb(settings)),
@@ -32,45 +30,38 @@ def fall_behind(conn, since):
     conn.execute("update mdm.aa_job_schedule set next_at = %s, due_at = %s", [since, since])
 
 
-def new_years(first):
-    return [datetime(year, 1, 1, tzinfo=UTC) for year in range(first, datetime.now(UTC).year + 1)]
-
-
 @pytest.mark.parametrize("change", CHANGES)
-@pytest.mark.parametrize("timing", [{"timezone": "Asia/Tokyo"}, {"cron": "52000w"}])
+@pytest.mark.parametrize("timing", [{"cron": YEARLY, "timezone": "Asia/Tokyo"}, {"cron": "52000w"}])
 def test_change_keeps_the_due_run(conn, change, timing):
-    # Once a year, at the start of the current month. So the next run is far away in every zone.
-    due = datetime.now(UTC).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
-    yearly = {"cron": f"0 0 1 {due.month} *"}
-    declare(conn, **yearly)
-    fall_behind(conn, due.replace(year=2020))
-    CHANGES[change](conn, **yearly | timing)
-    assert run_times(conn) == [due]
+    declare(conn, cron=YEARLY)
+    fall_behind(conn, PAST_RUNS[0])
+    CHANGES[change](conn, **timing)
+    assert run_times(conn) == PAST_RUNS[-1:]
     assert value(conn, "select next_at = mdm.next_time(cron, timezone) from mdm.v_job_schedule")
 
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_changes_keep_every_due_run_of_missed_all_and_add_none(conn, change):
-    declare(conn, cron="@yearly", missed="all")
-    fall_behind(conn, "2020-01-01Z")
+    declare(conn, cron=YEARLY, missed="all")
+    fall_behind(conn, PAST_RUNS[0])
     assert tick(conn) == 1
-    CHANGES[change](conn, cron="@monthly", missed="all")
+    CHANGES[change](conn, cron=f"0 0 * {FAR_MONTH} *", missed="all")
     assert tick(conn) == 1
-    CHANGES[change](conn, cron=LEAP_DAY, missed="all")
-    assert run_times(conn) == new_years(2020)
+    CHANGES[change](conn, cron=f"0 12 1 {FAR_MONTH} *", missed="all")
+    assert run_times(conn) == PAST_RUNS
     assert value(conn, "select next_at = mdm.next_time(cron) and former_timings = '[]' from mdm.aa_job_schedule")
 
 
 def test_change_keeps_the_recent_run_of_missed_skip(conn):
     declare(conn, cron="1s", missed="skip")
     fall_behind(conn, "2020-01-01Z")
-    declare(conn, cron=LEAP_DAY, missed="skip")
+    declare(conn, cron=YEARLY, missed="skip")
     assert tick(conn) == 1
 
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_change_moves_a_run_that_is_not_due(conn, change):
-    declare(conn, cron="@yearly")
+    declare(conn, cron=YEARLY)
     CHANGES[change](conn, cron="52000w")
     assert value(conn, "select next_at = mdm.next_time('52000w') from mdm.v_job_schedule")
 

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 import pytest
 from psycopg.types.json import Jsonb
 
 from factories.jobs import Connection, actions, call, claim, claim_one, fail, finish, refused, rows, statuses, value
+from factories.schedules import PAST_RUNS, YEARLY
 
 
-def schedule(conn: Connection, cron: str = "@yearly", **settings: Any) -> None:
+def schedule(conn: Connection, cron: str = YEARLY, **settings: Any) -> None:
     call(conn, "set_schedule", name="s", cron=cron, job_kind="reindex")
     call(conn, "alter_schedule", name="s", settings=settings)
 
@@ -67,7 +68,7 @@ def test_without_overlap_missed_all_waits_and_loses_no_run(conn: Connection) -> 
     finish(conn, claim_one(conn))
     conn.execute("update mdm.aa_job_schedule set due_at = due_at - interval '1 second'")
     assert tick(conn) == 1
-    assert claim_one(conn)["available_at"] == datetime(2021, 1, 1, tzinfo=UTC)
+    assert claim_one(conn)["available_at"] == PAST_RUNS[0]
 
 
 def test_a_pause_survives_changes_and_is_not_made_up(conn: Connection) -> None:
@@ -75,13 +76,13 @@ def test_a_pause_survives_changes_and_is_not_made_up(conn: Connection) -> None:
     fall_behind(conn)
     for _ in range(2):
         call(conn, "pause_schedule", name="s")
-    call(conn, "set_schedule", name="s", cron="@yearly", job_kind="reindex", missed="all")
+    call(conn, "set_schedule", name="s", cron=YEARLY, job_kind="reindex", missed="all")
     assert call(conn, "run_schedules") == [{"jobs": 0, "next_at": None}]
     assert conn.execute("select paused, overlap, next_at from mdm.v_job_schedule").fetchall() == [(True, False, None)]
     assert rows(conn, "select item from mdm.v_job_health where subject = '(schedules)'") == []
     for _ in range(2):
         call(conn, "resume_schedule", name="s")
-    assert call(conn, "run_schedules") == [{"jobs": 0, "next_at": value(conn, "select mdm.next_time('@yearly')")}]
+    assert call(conn, "run_schedules") == [{"jobs": 0, "next_at": value(conn, "select mdm.next_time(%s)", YEARLY)}]
     assert actions(conn, "s") == ["job_schedule_changed"] * 5
 
 
@@ -116,7 +117,7 @@ def test_cleanup_jobs_catches_up_with_a_schedule(conn: Connection) -> None:
     schedule(conn, missed="all")
     fall_behind(conn)
     conn.execute("call mdm.cleanup_jobs()")
-    assert statuses(conn) == {"pending": datetime.now(UTC).year - 2019}
+    assert statuses(conn) == {"pending": 1 + len(PAST_RUNS)}  # the overdue run, and those since
 
 
 def test_schedule_view_describes_every_column(conn: Connection) -> None:

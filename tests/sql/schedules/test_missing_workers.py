@@ -3,6 +3,7 @@
 import pytest
 
 from factories.jobs import call, claim, claim_one, enqueue, fail, finish, make_kind, make_tenant, value
+from factories.schedules import YEARLY
 
 KIND = "report"
 NO_PERIODIC_CLAIM = "select set_config('mdm.survey_at', (extract(epoch from clock_timestamp()) + 9.9)::text, false)"
@@ -16,7 +17,7 @@ def kinds(conn):
 
 
 def schedule(conn, **parameters):
-    call(conn, "set_schedule", name="s", cron="@yearly", job_kind=KIND, **parameters)
+    call(conn, "set_schedule", name="s", cron=YEARLY, job_kind=KIND, **parameters)
 
 
 def tick(conn):

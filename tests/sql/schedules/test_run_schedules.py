@@ -10,6 +10,7 @@ import pytest
 
 from factories.floors import backdate_whole_scan, report_old_snapshot
 from factories.jobs import Connection, call, claim_one, make_kind, make_tenant, rows, statuses, value
+from factories.schedules import FAR_MONTH, YEARLY
 from sessions import results
 
 KEYS = "select idempotency_key, available_at from mdm.aa_job order by available_at"
@@ -34,10 +35,10 @@ def slots(conn: Connection) -> list[datetime]:
 
 
 def test_due_schedule_gives_one_job_with_the_time_in_its_key(conn: Connection) -> None:
-    at = schedule(conn, payload='{"a": 1}')
+    at = schedule(conn, cron=YEARLY, payload='{"a": 1}')
     [told] = call(conn, "run_schedules")
     assert (told["jobs"], told["next_at"] > at) == (1, True)
-    assert run(conn) in (0, 1)  # a minute may have begun
+    assert run(conn) == 0
     claimed = claim_one(conn)
     assert (claimed["idempotency_key"], claimed["payload"]) == (f"often@{at.astimezone(UTC):%Y-%m-%dT%H:%MZ}", {"a": 1})
     assert claimed["available_at"] == at
@@ -45,38 +46,40 @@ def test_due_schedule_gives_one_job_with_the_time_in_its_key(conn: Connection) -
 
 def test_nothing_is_due(conn: Connection) -> None:
     assert call(conn, "run_schedules") == [{"jobs": 0, "next_at": None}]
-    call(conn, "set_schedule", name="yearly", cron="0 0 1 1 *", job_kind="reindex")
+    call(conn, "set_schedule", name="yearly", cron=YEARLY, job_kind="reindex")
     [told] = call(conn, "run_schedules")
-    assert (told["jobs"], told["next_at"]) == (0, value(conn, "select mdm.next_time('0 0 1 1 *')"))
+    assert (told["jobs"], told["next_at"]) == (0, value(conn, "select mdm.next_time(%s)", YEARLY))
 
 
 @pytest.mark.parametrize("late", [timedelta(minutes=10), timedelta(days=400)])
 def test_once_gives_the_last_time_of_an_outage_a_job(conn: Connection, late: timedelta) -> None:
     at = schedule(conn, late=late)
     assert run(conn) == 1
-    assert slots(conn)[0] - at >= late
-    assert value(conn, "select next_at > clock_timestamp() from mdm.aa_job_schedule")
+    [slot] = slots(conn)
+    assert slot - at >= late
+    assert value(conn, "select next_at from mdm.aa_job_schedule") == slot + timedelta(minutes=1)
 
 
 def test_once_finds_the_last_of_rare_times(conn: Connection) -> None:
-    """Between the last one and now lies most of a year."""
-    schedule(conn, cron="*/7 5 1 * *", late=timedelta(days=300))
+    """Between the last one and now lies half a year."""
+    cron = f"*/7 5 1 {FAR_MONTH} *"
+    schedule(conn, cron=cron, late=timedelta(days=300))
     run(conn)
     [slot] = slots(conn)
-    assert value(conn, "select mdm.next_time('*/7 5 1 * *', 'UTC', %s) > clock_timestamp()", slot)
+    assert value(conn, "select mdm.next_time(%s, 'UTC', %s) > clock_timestamp()", cron, slot)
     assert (slot.astimezone(UTC).day, slot.astimezone(UTC).hour, slot.minute) == (1, 5, 56)
 
 
 def test_all_gives_each_time_a_job_and_one_a_call(conn: Connection) -> None:
     """So that a long outage floods nobody, and others do not wait."""
     at = schedule(conn, missed="all", late=timedelta(minutes=20))
-    schedule(conn, "other", cron="0 0 1 1 *")
+    schedule(conn, "other", cron=YEARLY)
     assert [run(conn) for _ in range(21)] == [2] + 20 * [1]
     assert slots(conn)[:20] == [at + timedelta(minutes=n) for n in range(20)]
 
 
 def test_skip_gives_none_of_them_a_job_but_what_is_due_now(conn: Connection) -> None:
-    schedule(conn, cron="0 0 1 1 *", missed="skip", late=timedelta(minutes=5))
+    schedule(conn, cron=YEARLY, missed="skip", late=timedelta(minutes=5))
     assert run(conn) == 0
     assert value(conn, "select next_at > clock_timestamp() from mdm.aa_job_schedule")
     schedule(conn, "now", missed="skip", late=timedelta(minutes=5))
@@ -116,7 +119,7 @@ def test_a_schedule_that_cannot_run_stops_no_other_and_is_tried_again(conn: Conn
 def test_uncommitted_schedule_run_blocks_nobody_and_may_roll_back(
     conn: Connection, connect: Callable[..., Connection]
 ) -> None:
-    schedule(conn, cron="0 0 1 1 *")
+    schedule(conn, cron=YEARLY)
     other = connect(autocommit=False)
     assert run(other) == 1
     conn.execute("set statement_timeout = '60s'")
@@ -131,14 +134,14 @@ def test_concurrent_runs_enqueue_one_job_per_scheduled_time(
 ) -> None:
     sessions = [connect() for _ in range(6)]
     for number in range(20):
-        schedule(conn, f"s{number}", cron="0 0 1 1 *", late=timedelta(minutes=number))
+        schedule(conn, f"s{number}", cron=YEARLY, late=timedelta(minutes=number))
     for _ in range(3):
         results([lambda session=session: run(session) for session in sessions])
     assert statuses(conn) == {"pending": 20}
 
 
 def test_a_clock_that_is_set_back_gives_no_second_job(conn: Connection) -> None:
-    at = schedule(conn, cron="0 0 1 1 *")
+    at = schedule(conn, cron=YEARLY)
     assert run(conn) == 1
     conn.execute("update mdm.aa_job_schedule set next_at = %s, due_at = %s", (at, at))
     run(conn)
@@ -152,15 +155,15 @@ def test_a_bound_worker_runs_the_schedules_of_its_tenant(conn: Connection, conne
         " insert into mdm.aa_principal_tenant select p.id, %s from p",
         (tenant,),
     )
-    schedule(conn, "ours", cron="0 0 1 1 *", tenant_id=tenant)
-    schedule(conn, "platform", cron="0 0 1 1 *")
+    schedule(conn, "ours", cron=YEARLY, tenant_id=tenant)
+    schedule(conn, "platform", cron=YEARLY)
     assert run(connect(role="mdm_worker")) == 1
     assert value(conn, "select tenant_id from mdm.aa_job") == tenant
     assert run(conn) == 1
 
 
 def test_schedule_waits_for_its_next_time_although_due_at_has_passed(conn):
-    schedule(conn, cron="0 0 1 1 *")
+    schedule(conn, cron=YEARLY)
     next_at = value(conn, "update mdm.aa_job_schedule set next_at = now() + interval '1 hour' returning next_at")
     assert call(conn, "run_schedules") == [{"jobs": 0, "next_at": next_at}]
 
