@@ -190,7 +190,7 @@ class Jobs(Mapping[str, Handler]):
             name: The name of the kind and its schedule. The default is the name of the function.
             timezone: The time zone of the cron expression.
             missed: What to do about runs missed while no runner served the kind: "once", "all" or "skip".
-            overlap: If false, skip a run while the previous job is pending or running.
+            overlap: If false, skip a run while another one is unfinished.
             **settings: See `HandlerSettings`.
 
         Raises:

@@ -39,7 +39,8 @@ comment on function mdm._latest_job(bigint) is
   'Returns the latest job in which the workflow of a job has continued, or else that job. It may have been deleted. '
   'Private.';
 
--- Such a job has no key of its own, but its workflow does. So it may have several parents, and passes the key on.
+-- A successor that has dropped its key still belongs to a workflow with a key. So it may have several parents, and it
+-- passes the key on.
 create or replace function mdm._dropped_key(p_job_id bigint)
 returns text
 language plpgsql

@@ -9,6 +9,12 @@ as $$
 declare
   v_bound uuid[] := mdm.bound_tenants();
 begin
+  -- The lock makes the commit wait for the disk and the standby even if nothing changes. Runners time their commits so.
+  perform
+  from mdm.aa_job_known_runner r
+  where r.runner_id = p_runner_id
+    and (v_bound is null or r.tenant_ids <@ v_bound)
+  for no key update skip locked;
   update mdm.aa_job_known_runner r
   set refused_since = case when p_refused then clock_timestamp() end
   where r.runner_id = p_runner_id

@@ -45,5 +45,5 @@ $$;
 
 comment on function mdm.alter_schedule(text, jsonb, uuid, uuid) is
   'Changes the given settings of a schedule (cron, timezone, missed, overlap) and returns its next run time. With '
-  'overlap false, a run is skipped while the previous job is pending or running; if missed is all, it waits instead. '
+  'overlap false, a run is skipped while another one is unfinished; if missed is all, it waits instead. '
   'Runs that are due stay due. Audited as job_schedule_changed. Errors: MJ005 no such schedule, or an invalid setting.';

@@ -57,5 +57,5 @@ $$;
 
 comment on function mdm.resolve_waits() is
   'Makes up to 1,000 jobs due whose waits or batches are over, and returns how many. next_at says when to call again '
-  'within the next minute, or is NULL. Call it also when channel mdm_jobs has the payload "schedules". Runners do '
-  'that, and maintenance calls it too.';
+  'within the next minute, or is NULL. Call it also when channel mdm_jobs has the payload "schedules", which is '
+  'sent unless every registered runner has declined notifications. Runners do that, and maintenance calls it too.';

@@ -119,7 +119,7 @@ class Life:
     def _claim(self) -> Cost:
         fetcher = self._runner._fetcher
         fetcher.session.connection().execute(NEITHER_SWEEP_NOR_SURVEY.replace("true", "false"))  # for the session
-        fetcher._claim_at = 0.0
+        fetcher._timer.expect_jobs()
         return self._cost(lambda: fetcher._claim_and_dispatch(monotonic()))
 
     def _run(self, *turns: Callable[[], None]) -> None:
@@ -145,7 +145,7 @@ def life(dsn: str, *, kind_count: int, size: int) -> Iterator[Life]:
     """The server needs SERVER_OPTIONS, and the database that extension and a table `effect`."""
     jobs, kind = application(kind_count)
     register(dsn, jobs)
-    runner = Runner(RunnerConfig(Target(dsn), dict(jobs), concurrency=size + 1))
+    runner = Runner(RunnerConfig(Target(dsn), dict(jobs), concurrency=size + 1, listen=Target(dsn)))
     runner.prepare()
     try:
         with (

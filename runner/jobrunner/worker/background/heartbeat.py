@@ -87,6 +87,12 @@ class Heartbeat(Service):
         if needs_notify:
             self.wake()
 
+    def decline_notifications(self, declines: bool) -> None:
+        """Say whether this runner has no use for notifications, even while it is idle."""
+        if declines != self.announcer.declines_notify:
+            self.announcer.declines_notify = declines
+            self.wake()
+
     def wake(self) -> None:
         """Check all leases now, because one may have been revoked."""
         self._now.set()
@@ -120,6 +126,7 @@ class Heartbeat(Service):
         if monotonic() - self._progress_saved_at >= PROGRESS_SECONDS:
             self._progress_saved_at = monotonic()
             self._flush_progress()
+        self.announcer.time_commits(self.session)
 
     def close(self) -> None:
         if self._config.embedded:  # the application lives on, and so does a stuck handler
