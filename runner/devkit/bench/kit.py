@@ -54,6 +54,7 @@ class Options:
     slices: int = 2
     against: Sequence[str] = ()  # earlier commits
     slow_peer_slices: int | None = None
+    stretch: float = 1.0  # of the scenario `fleet`
 
 
 class Turns(NamedTuple):
@@ -248,13 +249,19 @@ class Bench:
         seconds: float | None = None,
         rate: float | None = None,
         transactions: int | None = None,
+        log: Path | None = None,
     ) -> Turns:
-        """Run a script with pgbench, for some seconds or so many times a client."""
+        """Run a script with pgbench, for some seconds or so many times a client.
+
+        With `log`, it writes each transaction's times to a file whose name begins so. It then prepares no statement,
+        because that would add round trips to each client's first transaction.
+        """
         with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
             file.write(script)
             file.flush()
             command = [str(self.server.bin / "pgbench"), "-n", "-j", "1", "-f", file.name]
-            command += ["-c", str(clients), "-M", "simple" if "\\gset" in script else "prepared"]
+            command += ["-c", str(clients), "-M", "simple" if log or "\\gset" in script else "prepared"]
+            command += ["--log", f"--log-prefix={log}"] if log else []
             command += ["-T", str(int(seconds))] if seconds else ["-t", str(transactions)]
             command += ["-R", str(rate)] if rate else []
             done = subprocess.run([*command, dsn], capture_output=True, text=True, check=False)

@@ -10,13 +10,14 @@ from typing import Final
 
 import psycopg
 from figures import mean_text, ratio_text
+from hosting import delay_proxy
 from kit import Bench
 from machine import CORES
 from queues import DBOS, NO_QUEUE, NOW, OURS, PEERS, Queue, database, is_usable, label, load, worker
 from slices import measure_in_turn
 from tables import add_application_tables, number_of, settle, wait_until
 from work import ORM_WORKLOADS, Work
-from writes import ROUND_TRIP_SECONDS, delay_proxy
+from writes import ROUND_TRIP_SECONDS
 
 FINISH: Final = "orm_finish"
 # The slower systems get fewer jobs in a slice, which still lasts for a second or more.

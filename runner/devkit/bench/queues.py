@@ -304,7 +304,7 @@ def worker(
 
 def trust_seconds(bench: Bench, queue: Queue) -> float:
     """How long a worker runs until its claims are made as in production: ours wait for the disk at first."""
-    return TRUSTED_SECONDS if queue is OURS and not bench.quick else 0.0
+    return TRUSTED_SECONDS if queue.name == OURS.name and not bench.quick else 0.0
 
 
 def beside(

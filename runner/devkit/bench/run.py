@@ -12,6 +12,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from commits import resolve
+from fleets import CASES as FLEET_CASES
 from incidents import CASES
 from kit import Options, durable_server
 from limits import PARTS as LIMIT_PARTS
@@ -58,7 +59,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--minutes",
         type=float,
-        help="length of a stream (default: 0.5 for orm-backlog, 1 for steady, 3 for incidents, otherwise 2)",
+        help="length of a stream or measurement (the default depends on the scenario)",
+    )
+    parser.add_argument(
+        "--stretch",
+        type=float,
+        default=5,
+        metavar="N",
+        help="fleet: make round trips, commits and jobs N times as long, and divide rates by N (default: 5)",
     )
     parser.add_argument("--runs", type=int, help="rounds of scenarios without slices (default: 3, or 1 with --quick)")
     parser.add_argument("--slices", type=int, help="slices per system (default: 12, or 2 with --quick)")
@@ -70,7 +78,7 @@ def main(arguments: list[str] | None = None) -> int:
         action="append",
         default=[],
         metavar="COMMIT",
-        help="scenarios with slices, workflows, fan-out, orm-backlog, incidents: also measure this commit (repeatable)",
+        help="also measure this commit, in the scenarios that support it (repeatable)",
     )
     parser.add_argument(
         "--workload",
@@ -86,6 +94,7 @@ def main(arguments: list[str] | None = None) -> int:
             *LIMIT_PARTS,
             *LOAD_OF_WORKLOAD,
             *CASES,
+            *FLEET_CASES,
         ],
         metavar="NAME",
         help="in a scenario with several workloads, run only this one and its baseline (repeatable)",
@@ -97,6 +106,8 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error(f"unknown scenario {', '.join(unknown)}: choose from {', '.join(SCENARIOS)}")
     if options.minutes is not None and options.minutes <= 0:
         parser.error("--minutes must be more than 0")
+    if not 1 <= options.stretch <= 10:
+        parser.error("--stretch must be from 1 to 10")
     if options.runs is not None and options.runs < 1:
         parser.error("--runs must be at least 1")
     for flag, slices in (("--slices", options.slices), ("--slow-peer-slices", options.slow_peer_slices)):
@@ -125,6 +136,7 @@ def main(arguments: list[str] | None = None) -> int:
         options.slices or (2 if options.quick else 12),
         options.against,
         options.slow_peer_slices,
+        options.stretch,
     )
     with durable_server(asked) as bench:
         if not (bench.server.bin / "pgbench").exists():

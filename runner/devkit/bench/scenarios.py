@@ -11,6 +11,7 @@ from customers import customers
 from enqueueing import enqueue
 from fair import fair
 from fanouts import fan_out
+from fleets import fleet
 from imports import import_rows
 from incidents import incidents
 from kit import Bench
@@ -58,6 +59,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "mixed": mixed,
     "backlog": backlog,
     "scale": scale,
+    "fleet": fleet,
     "throttled": throttled,
     "rates": rates,
     "limits": limits,

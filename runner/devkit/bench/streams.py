@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from time import monotonic, sleep, time
 from typing import Final
 
@@ -47,12 +47,15 @@ def steady(bench: Bench) -> None:
     """A steady stream: enqueue to start, and the share of the machine that it takes."""
     rate, seconds = 500, 60 * bench.options.minutes if bench.options.minutes else 8 if bench.quick else 60
     found: dict[str, list[float]] = {}
-    for queue in (*peers(bench), BARE, OURS):
+    earlier = [replace(OURS, commit=commit) for commit in bench.options.against]
+    for queue in (*peers(bench), BARE, *earlier, OURS):
         measured = _stream(bench, queue, rate, seconds)
         what = _tell(bench, "steady", queue, measured, rate)
         of = found[BARE.name] if queue is OURS else ()
-        found[queue.name] = waits = measured.of()
+        found[queue.commit or queue.name] = waits = measured.of()
         _times(bench, "steady", f"{what}: enqueue to start", waits, 50, 95, 99, of=of, limit=BARE.name)
+        for commit in bench.options.against if queue is OURS else ():
+            _times(bench, "steady", f"{what}: enqueue to start", waits, 50, 95, 99, of=found[commit], limit=commit)
     _beside(bench, "steady", "enqueue to start, p95", found)
 
 
@@ -74,7 +77,7 @@ def late_commits(bench: Bench) -> None:
 
 def _tell(bench: Bench, scenario: str, queue: Queue, measured: Stream, rate: int) -> str:
     """Report what is asked of every stream; return its name."""
-    what = f"{rate}/s for {measured.seconds:.0f} s" + (f", {queue.name}" if queue is not OURS else "")
+    what = f"{rate}/s for {measured.seconds:.0f} s" + (f", {queue.commit or queue.name}" if queue is not OURS else "")
     bench.report(scenario, f"{what}: produced", measured.produced, "jobs/s", rate, "the rate asked for")
     bench.report(scenario, f"{what}: of all {CORES} cores", measured.busy * 100, "%")
     bench.report(scenario, f"{what}: left {AFTER_SECONDS:.0f} s after the end", measured.left, "jobs")
@@ -110,7 +113,7 @@ def _stream(bench: Bench, queue: Queue, rate: int, seconds: float, *, held: bool
         dsn = stack.enter_context(database(bench, queue))
         stack.enter_context(worker(bench, queue, dsn))
         pool = stack.enter_context(ThreadPoolExecutor())
-        if queue is OURS:
+        if queue.name == OURS.name:
             wait_for_runner(dsn)
         sleep((SETTLE_SECONDS / 3 if bench.quick else SETTLE_SECONDS) + trust_seconds(bench, queue))
         scripts = [(f"{queue.enqueue()};\n", 4, float(rate))]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from math import ceil
 from time import monotonic, sleep, time
@@ -55,16 +55,19 @@ class Round:
 
 def trickle(bench: Bench) -> None:
     """Lone jobs for one worker after the other, then short retries."""
-    jobs, warm_up, retries = (4, 1, 2) if bench.quick else (ceil(JOBS / bench.options.runs), WARM_UP_JOBS, RETRIES)
+    all_jobs = 60 * bench.options.minutes * JOBS_PER_SECOND if bench.options.minutes else JOBS
+    jobs, warm_up, retries = (4, 1, 2) if bench.quick else (ceil(all_jobs / bench.options.runs), WARM_UP_JOBS, RETRIES)
     asked = [load for name, load in LOAD_OF_WORKLOAD.items() if name in bench.options.workloads] or list(LOADS)
+    commits = ("", *bench.options.against)
     with ExitStack() as stack:
-        queues = dict.fromkeys([ONE_KIND, *asked], OURS)
+        versions = {_name(load, commit): (load, commit) for load in (ONE_KIND, *asked) for commit in commits}
+        queues = {name: replace(OURS, commit=commit) for name, (_, commit) in versions.items()}
         queues |= {peer.name: peer for peer in PEERS if peer.name == REFERENCE and is_usable(bench, peer)}
         # All databases come first, because each makes the records begin anew.
         dsns = {name: stack.enter_context(database(bench, queue)) for name, queue in queues.items()}
         served = {
             name: stack.enter_context(
-                _ours(bench, dsn, *LOADS[name]) if name in LOADS else _peer(bench, queues[name], dsn)
+                _ours(bench, dsn, *versions[name]) if name in versions else _peer(bench, queues[name], dsn)
             )
             for name, dsn in dsns.items()
         }
@@ -77,15 +80,20 @@ def trickle(bench: Bench) -> None:
     bench.times("trickle", f"{retries} short retries, due to start", _retry_lateness(bench, retries), 50, 99)
 
 
+def _name(load: str, commit: str) -> str:
+    return f"{load} in {commit}" if commit else load
+
+
 @contextmanager
-def _ours(bench: Bench, dsn: str, kind_count: int, has_delayed_jobs: bool) -> Iterator[Served]:
+def _ours(bench: Bench, dsn: str, load: str, commit: str) -> Iterator[Served]:
+    kind_count, has_delayed_jobs = LOADS[load]
     kinds = list(TRICKLE_KINDS[:kind_count])
     enqueue = f"select mdm.enqueue_job(%s, {PAYLOAD})"
     with psycopg.connect(dsn, autocommit=True) as producer, psycopg.connect(dsn, autocommit=True) as monitor:
         monitor.execute(REGISTER, [kinds])
         monitor.execute(DELAY, [kinds if has_delayed_jobs else []])
         settle(monitor)
-        with bench.runner(dsn, kinds=",".join(kinds), handlers="tricklehandlers") as process:
+        with bench.runner(dsn, kinds=",".join(kinds), handlers="tricklehandlers", commit=commit) as process:
             yield Served(lambda: producer.execute(enqueue, [random.choice(kinds)]), monitor, process.pid)
 
 
@@ -123,9 +131,14 @@ def _server_seconds(monitor: Connection) -> dict[int, float]:
 def _report(bench: Bench, rounds: dict[str, list[Round]]) -> None:
     def compare(measure: str, baseline: str, seconds_of: Callable[[list[Round]], list[float]]) -> None:
         values = {name: [seconds * 1000 for seconds in seconds_of(each)] for name, each in rounds.items()}
+        earlier = {_name(load, commit): (load, commit) for load in LOADS for commit in bench.options.against}
         for name, value in values.items():
-            of = None if name == baseline else values.get(baseline)
-            bench.report("trickle", f"{name}: {measure}", value, "ms", of, baseline)
+            if name in earlier:
+                load, commit = earlier[name]
+                bench.report("trickle", f"{load}: {measure}", values[load], "ms", value, commit)
+            else:
+                of = None if name == baseline else values.get(baseline)
+                bench.report("trickle", f"{name}: {measure}", value, "ms", of, baseline)
 
     compare("commit to start, p50", ONE_KIND, lambda runs: [percentile(run.pickups, 50) for run in runs])
     # One round has too few jobs for this percentile.

@@ -45,7 +45,16 @@ def workflows(bench: Bench) -> None:
 def _resume(bench: Bench) -> None:
     """One parent at a time. The longer time adds the completer's delay, and the parent's read of the result."""
     count = 10 if bench.quick else 100
-    with bench.database() as dsn, psycopg.connect(dsn, autocommit=True) as conn, _runner(bench, dsn):
+    ours = _resume_seconds(bench, count)
+    earlier = {commit: _resume_seconds(bench, count, commit) for commit in bench.options.against}
+    for span, seconds in ours.items():
+        for commit in earlier or [""]:
+            of = earlier[commit][span] if commit else ()
+            bench.times("workflows", f"{count} waits, {span}", seconds, 50, 99, of=of, limit=commit)
+
+
+def _resume_seconds(bench: Bench, count: int, commit: str = "") -> dict[str, list[float]]:
+    with bench.database(commit) as dsn, psycopg.connect(dsn, autocommit=True) as conn, _runner(bench, dsn, commit):
         sleep(0 if bench.quick else SETTLE_SECONDS + trust_seconds(bench, OURS))
         for finished in range(count):
             conn.execute("select mdm.enqueue_job('resume')")
@@ -53,8 +62,10 @@ def _resume(bench: Bench) -> None:
         seconds = [resumed - returned for returned, resumed in bench.starts()]
         wait_until(lambda: conn.execute(HANDOVERS).rowcount == count, 30, "the last parent's completion")
         handovers = [row[0] for row in conn.execute(HANDOVERS)]
-    bench.times("workflows", f"{count} waits, from the child's completion to the parent's start", handovers, 50, 99)
-    bench.times("workflows", f"{count} waits, from the child's return to its result in the parent", seconds, 50, 99)
+    return {
+        "from the child's completion to the parent's start": handovers,
+        "from the child's return to its result in the parent": seconds,
+    }
 
 
 def _chains(bench: Bench) -> None:

@@ -2,24 +2,17 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
-from statistics import geometric_mean, median
-from time import perf_counter
+from statistics import geometric_mean
 from typing import Final
 
-import psycopg
 from figures import mean_text, ratio_text
-from kit import HERE, Bench
+from hosting import delay_proxy, statement_seconds
+from kit import Bench
 from queues import OURS, REFERENCE, Queue, label, peers
 from slices import measure_in_turn
-from tables import wait_until
 from work import COMPUTING, PLAIN, WRITES, Work
-
-from devkit.devserver import Server
 
 ROUND_TRIP_SECONDS: Final = 0.001
 DISTANT_ROUND_TRIP_SECONDS: Final = 0.04
@@ -62,7 +55,7 @@ def computing(bench: Bench) -> None:
 def network(bench: Bench) -> None:
     """Compare the same ways, and no-op jobs, with a network's round trip between each worker and the server."""
     with delay_proxy(bench, ROUND_TRIP_SECONDS) as proxy:
-        added = _round_trip_seconds(proxy) - _round_trip_seconds(bench.server)
+        added = statement_seconds(proxy.dsn("postgres")) - statement_seconds(bench.server.dsn("postgres"))
         bench.report("network", "time added to each round trip, when idle", added * 1000, "ms")
         queues = _queues(bench, [*WRITES.values(), PLAIN])
         _compare(bench, "network", [replace(queue, worker_port=proxy.port) for queue in queues])
@@ -114,31 +107,3 @@ def _compare(bench: Bench, scenario: str, queues: Sequence[Queue]) -> None:
         rows.append([f"{label(bench, queue)}, {method}", guarantee if queue.work.writes else "", *figures])
     against = [f"Against {REFERENCE}", f"Against the same in {PEER}"]
     bench.table(["System", "Row is written", "Jobs per second", *against, "CPU per job, µs"], rows)
-
-
-@contextmanager
-def delay_proxy(bench: Bench, round_trip_seconds: float) -> Iterator[Server]:
-    """Start the proxy on a socket beside the server's, and yield the server as it is reached through it."""
-    proxy = replace(bench.server, port=bench.server.port + 1)
-    path, server_path = (each.socket_dir / f".s.PGSQL.{each.port}" for each in (proxy, bench.server))
-    command = [sys.executable, str(HERE / "delay.py"), str(path), str(server_path), str(round_trip_seconds)]
-    try:
-        with bench.process(command, {}):
-            wait_until(partial(_accepts_connections, proxy), 30, "the start of the delay proxy")
-            yield proxy
-    finally:
-        path.unlink(missing_ok=True)
-
-
-def _accepts_connections(server: Server) -> bool:
-    return psycopg.pq.PGconn.ping(server.dsn("postgres").encode()) == psycopg.pq.Ping.OK
-
-
-def _round_trip_seconds(server: Server) -> float:
-    times = []
-    with psycopg.connect(server.dsn("postgres"), autocommit=True) as conn:
-        for _ in range(200):
-            began = perf_counter()
-            conn.execute("select 1")
-            times.append(perf_counter() - began)
-    return median(times)
