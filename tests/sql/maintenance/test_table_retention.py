@@ -140,9 +140,10 @@ def test_only_old_done_imports_lose_their_rows_and_rejects_go_last(conn, connect
         while not uploads.chunk(conn, claimed)[2]:
             pass
         finish(conn, claimed)
-    conn.execute("update mdm.aa_import_state set submitted_at = submitted_at - interval '40 days'")
+    conn.execute("update mdm.aa_import_state set submitted_at = submitted_at - interval '960 hours'")
     conn.execute(
-        "update mdm.aa_import set completed_at = completed_at - interval '40 days' where id <> %s", (imports["recent"],)
+        "update mdm.aa_import set completed_at = completed_at - interval '960 hours' where id <> %s",
+        (imports["recent"],),
     )
     worker = connect(role="mdm_worker")
     keep(conn, "aa_import_row")

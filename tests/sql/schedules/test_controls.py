@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import UTC, timedelta
 from typing import Any
 
 import pytest
@@ -40,8 +40,8 @@ def test_an_interval_catches_up_with_its_latest_time(conn: Connection) -> None:
     assert tick(conn) == 1
     assert (
         before
-        < claim_one(conn)["available_at"] + timedelta(seconds=7)
-        == value(conn, "select next_at from mdm.v_job_schedule")
+        < claim_one(conn)["available_at"].astimezone(UTC) + timedelta(seconds=7)
+        == value(conn, "select next_at from mdm.v_job_schedule").astimezone(UTC)
     )
 
 

@@ -75,7 +75,7 @@ def test_what_comes_every_hour_goes_on_through_changes_of_the_clock(conn: Connec
         at = day
         for _ in range(40):
             simulated = next(CronSim(text, at.astimezone(ZoneInfo(zone)))).astimezone(UTC)
-            assert next_time(conn, text, at, zone) == simulated
+            assert next_time(conn, text, at, zone).astimezone(UTC) == simulated
             at = simulated
 
 

@@ -20,7 +20,7 @@ def schedule(conn: Connection, name: str = "often", *, late: timedelta = timedel
     """A schedule of each minute whose first time without a job was so long ago; gives that time."""
     settings = {"name": name, "cron": "* * * * *", "job_kind": "reindex", **parameters}
     call(conn, "set_schedule", **settings)
-    at: datetime = value(conn, "select date_trunc('minute', clock_timestamp())") - late
+    at: datetime = value(conn, "select date_trunc('minute', clock_timestamp())").astimezone(UTC) - late
     conn.execute("update mdm.aa_job_schedule set next_at = %s, due_at = %s where name = %s", (at, at, name))
     return at
 
@@ -56,8 +56,8 @@ def test_once_gives_the_last_time_of_an_outage_a_job(conn: Connection, late: tim
     at = schedule(conn, late=late)
     assert run(conn) == 1
     [slot] = slots(conn)
-    assert slot - at >= late
-    assert value(conn, "select next_at from mdm.aa_job_schedule") == slot + timedelta(minutes=1)
+    assert slot.astimezone(UTC) - at >= late
+    assert value(conn, "select next_at - %s from mdm.aa_job_schedule", slot) == timedelta(minutes=1)
 
 
 def test_once_finds_the_last_of_rare_times(conn: Connection) -> None:

@@ -23,6 +23,7 @@ from factories.jobs import (
     statuses,
     value,
 )
+from factories.schedules import YEARLY
 
 NIGHTLY = {"name": "nightly", "cron": "0 2 * * *", "job_kind": "reindex", "timezone": "Europe/Berlin"}
 
@@ -37,10 +38,10 @@ def shown(conn: Connection) -> list[dict[str, Any]]:
 
 
 def test_set_schedule_says_when_it_comes(conn: Connection) -> None:
-    at = set_schedule(conn, payload=Jsonb({"a": 1}))
-    assert at == value(conn, "select mdm.next_time('0 2 * * *', 'Europe/Berlin')")
+    at = set_schedule(conn, cron=YEARLY, payload=Jsonb({"a": 1}))
+    assert at == value(conn, "select mdm.next_time(%s, 'Europe/Berlin')", YEARLY)
     [row] = shown(conn)
-    assert {**NIGHTLY, "missed": "once", "next_at": at}.items() <= row.items()
+    assert {**NIGHTLY, "cron": YEARLY, "missed": "once", "next_at": at}.items() <= row.items()
     assert (row["last_at"], row["last_job_id"], row["last_status"], row["problem"]) == (None,) * 4
 
 
@@ -58,9 +59,9 @@ def test_set_schedule_again_changes_nothing_and_what_is_due_stays_due(conn: Conn
 
 
 def test_set_schedule_corrects_a_next_run_from_a_clock_that_was_ahead(conn: Connection) -> None:
-    at = set_schedule(conn)
+    at = set_schedule(conn, cron=YEARLY)
     conn.execute("update mdm.aa_job_schedule set next_at = '2100-01-01Z', due_at = '2100-01-01Z'")
-    assert set_schedule(conn) == at == shown(conn)[0]["next_at"]
+    assert set_schedule(conn, cron=YEARLY) == at == shown(conn)[0]["next_at"]
 
 
 @pytest.mark.parametrize(
@@ -168,7 +169,8 @@ def test_health_names_a_schedule_that_cannot_run(conn: Connection) -> None:
 
 @pytest.mark.parametrize("zone", ["utc", "europe/berlin", "America/Port-au-Prince", "est5edt", "Japan"])
 def test_zone_may_be_written_in_any_case(conn, zone):
-    assert set_schedule(conn, timezone=zone) == value(conn, "select mdm.next_time('0 2 * * *', upper(%s))", zone)
+    expected = value(conn, "select mdm.next_time(%s, upper(%s))", YEARLY, zone)
+    assert set_schedule(conn, cron=YEARLY, timezone=zone) == expected
 
 
 @pytest.mark.parametrize("existing", [None, {"cron": "@daily"}])
