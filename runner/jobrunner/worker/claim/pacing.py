@@ -17,7 +17,7 @@ FREQUENT: Final = 10  # notifications in a second; fewer are always wanted, and 
 FIRST_PAUSE_SECONDS: Final = 0.002
 LONGEST_PAUSE_SECONDS: Final = 0.25
 SHORTEST_POLL_SECONDS: Final = 0.005  # of a quiet runner
-SLOW_COMMIT_SECONDS: Final = 0.001  # with faster commits, a prompt start is worth the notifications
+SLOW_COMMIT_SECONDS: Final = 0.002  # a local disk is faster, and a prompt start is then worth the notifications
 COSTLY_SHARE: Final = 0.1  # of the time, during which one transaction that notifies holds up the others
 QUIET_SECONDS: Final = 5.0  # then the runner asks for notifications again, to find out how frequent they still are
 
