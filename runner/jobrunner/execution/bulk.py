@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
-from typing import Any, Final, Generic, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar
 from uuid import UUID
 
 from jobrunner.errors import RetryLater
@@ -19,11 +19,13 @@ from jobrunner.execution.outcome import (
     outcome_of,
     released,
 )
-from jobrunner.execution.shared_secrets import SharedSecrets
 from jobrunner.execution.unfinished import errors_in, raise_if_unfinished
 from jobrunner.job import Bulk, Context, Job, traits_of
 from jobrunner.logs import event
 from jobrunner.middleware import Errors, original_error, permanent_unless_retried
+
+if TYPE_CHECKING:
+    from jobrunner.execution.shared_secrets import SharedSecrets
 
 J = TypeVar("J")  # a job, in whatever form the caller holds it
 
@@ -141,6 +143,8 @@ class BulkCall:
     def hide(self, keys: Collection[str], documents: Iterable[str | None]) -> None:
         """Keep the values under these keys of the jobs' payloads and contexts out of all texts that the call stores."""
         if keys and len(self.jobs) > 1:
+            from jobrunner.execution.shared_secrets import SharedSecrets  # keeps `import jobrunner` small
+
             self._secrets = SharedSecrets(keys, documents)
 
     def with_secrets(self, outcome: Outcome) -> Outcome:
