@@ -16,11 +16,17 @@ from sessions import results
 KEYS = "select idempotency_key, available_at from mdm.aa_job order by available_at"
 
 
+@pytest.fixture(autouse=True)
+def _times_in_utc(conn: Connection) -> None:
+    """In the hour that repeats when daylight saving ends, Python holds a local time unequal to every time in UTC."""
+    conn.execute("set timezone = 'UTC'")
+
+
 def schedule(conn: Connection, name: str = "often", *, late: timedelta = timedelta(0), **parameters: Any) -> datetime:
     """A schedule of each minute whose first time without a job was so long ago; gives that time."""
     settings = {"name": name, "cron": "* * * * *", "job_kind": "reindex", **parameters}
     call(conn, "set_schedule", **settings)
-    at: datetime = value(conn, "select date_trunc('minute', clock_timestamp())").astimezone(UTC) - late
+    at: datetime = value(conn, "select date_trunc('minute', clock_timestamp())") - late
     conn.execute("update mdm.aa_job_schedule set next_at = %s, due_at = %s where name = %s", (at, at, name))
     return at
 
@@ -56,7 +62,7 @@ def test_once_gives_the_last_time_of_an_outage_a_job(conn: Connection, late: tim
     at = schedule(conn, late=late)
     assert run(conn) == 1
     [slot] = slots(conn)
-    assert slot.astimezone(UTC) - at >= late
+    assert slot - at >= late
     assert value(conn, "select next_at - %s from mdm.aa_job_schedule", slot) == timedelta(minutes=1)
 
 
