@@ -20,7 +20,7 @@ def disown(conn: JobConnection) -> None:
     with open(os.devnull, "rb") as null:  # libpq will still close the descriptor, so it must not be reused
         os.dup2(null.fileno(), conn.fileno(), inheritable=False)
     conn.on_commit = _refuse
-    vars(conn)["wait"] = _refuse  # every exchange with the server goes through this method
+    conn.__dict__["wait"] = _refuse  # every exchange with the server goes through this method
 
 
 def explain_refused_writes(conn: psycopg.Connection[Any]) -> None:
@@ -32,7 +32,7 @@ def explain_refused_writes(conn: psycopg.Connection[Any]) -> None:
         except psycopg.errors.ReadOnlySqlTransaction:
             _refuse()
 
-    vars(conn)["wait"] = wait
+    conn.__dict__["wait"] = wait
 
 
 def _refuse(*arguments: object, **options: object) -> NoReturn:
