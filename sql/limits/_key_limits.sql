@@ -10,7 +10,7 @@
 -- A job whose key has no token is parked (_parking.sql) in the same queue as jobs that wait for the key to be free. The
 -- key's row of aa_job_lock also guards its bucket. These functions only read.
 
--- Inlined, like the next four.
+-- Inlined, like the next five.
 create or replace function mdm._name_with_key(p_name text, p_lock_key text)
 returns text
 language sql
@@ -55,6 +55,18 @@ as $$
 $$;
 
 comment on function mdm._key_of_bucket(mdm.aa_job_bucket) is 'The lock key of a bucket; NULL = none. Private.';
+
+-- Such a bucket is named "tenant <tenant> <limit> <key>". This must stay the expression of ix_aa_job_bucket_unused.
+create or replace function mdm._is_key_bucket(p_bucket mdm.aa_job_bucket)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_bucket.name like '% % % %';
+$$;
+
+comment on function mdm._is_key_bucket(mdm.aa_job_bucket) is 'Whether a bucket is that of a lock key. Private.';
 
 -- The scan goes backwards from the latest ends_at. So it finds the current cool-downs before it reaches the dead index
 -- entries of those that were replaced.

@@ -13,8 +13,10 @@ as $$
   select mdm.require_isolation();
   select k.job_kind, bool_or(mdm._is_rate_reached(l, 'kind', null)),
     -- The timer of a shared limit counts only if the tenant has jobs of this kind.
-    bool_or(mdm._next_timer(jsonb_populate_record(l, jsonb_build_object('job_kinds', array[k.job_kind])), null)
-      is not null)
+    bool_or(exists (
+      select
+      from mdm._first_timers(l.name, null, mdm._timers_since(), 'infinity', null) t
+      where mdm._is_timer_awaited(t.bucket, array[k.job_kind])))
   from mdm.aa_job_kind k
   cross join lateral mdm._limits_of_kinds(array[k.job_kind]) l
   where mdm._may_need_tokens(k)

@@ -1,0 +1,7 @@
+"""Adds two indexes of token buckets."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]
