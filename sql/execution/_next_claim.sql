@@ -1,164 +1,167 @@
--- Predicts for find_jobs_to_yield what a busy worker's next claim would do if one of its long jobs returned to the
--- queue: start another job, or only take the long job again. These functions only read and take no locks, so another
--- worker's claim can still get the other job first.
+-- Finds out for find_jobs_to_yield which jobs a busy worker's next claim would start. It runs the claim's own code as a
+-- "trial", in a subtransaction that it rolls back. So it knows every limit that a claim knows, but takes no token or
+-- turn, and has let go of its locks long before the commit. Another worker's claim can still get those jobs first.
 --
--- A "lane" holds the due jobs of one kind and priority, and of one tenant if the worker names tenants. A due job is
--- "blocked" if its lock key or its tenant's limit does not let it start. A claim "parks" such a job: it takes the job
--- out of its lane until the key or limit is free.
+-- A "lane" holds the due jobs of one kind and priority. A due job is "blocked" if its lock key or its tenant's limit
+-- does not let it start. A claim "parks" such a job: it takes the job out of its lane until the key or limit is free.
+--
+-- Rejected: calling yield_job and claim_job, and looking whether the long job comes back. While its handler has a chunk
+-- open, a claim skips that job as locked, so any other job would seem to go first.
 
--- A blocked job stays in its lane until a claim parks it, and a busy worker makes no claim. So the prediction has to
--- find out for itself which due jobs are blocked.
-create or replace function mdm._jobs_to_be_parked(p_ids bigint[], p_kinds text[])
-returns bigint[]
+-- Leaves out the kinds that have no free slot or token. The trial would find that out too, but only after locking their
+-- limits, which the claims of other workers would then have to skip.
+create or replace function mdm._lanes_to_try(p_kinds text[], p_tenant_ids uuid[], p_last_priority int)
+returns mdm._claim_lane[]
 language plpgsql
-stable
-parallel safe
 as $$
+declare
+  v_lane mdm._claim_lane;
+  v_lanes mdm._claim_lane[] := array[]::mdm._claim_lane[];
 begin
-  return array(
-    select unnest(q.ids) from mdm._free_slots_of_queues(p_ids) q where q.free = 0
-    union
-    select unnest(mdm._array_except(k.ids, (mdm._next_jobs_of_key(
-      k.tenant_id, k.lock_key, p_kinds, (select mdm._current_key_rules()), k.floors)).o_starting_ids))
-    from mdm._keys_of_jobs(p_ids) k);
+  foreach v_lane in array mdm._due_lanes(p_kinds, p_tenant_ids, clock_timestamp()) loop
+    continue when v_lane.priority > p_last_priority or (mdm._needs_room(v_lane)
+      and exists (select from mdm._limits_of_kinds(array[v_lane.job_kind]) l where mdm._free_kind_slots(l) <= 0));
+    v_lane.before_priority := least(v_lane.before_priority, p_last_priority::bigint + 1);
+    v_lanes := v_lanes || v_lane;
+  end loop;
+  return v_lanes;
 end
 $$;
 
-comment on function mdm._jobs_to_be_parked(bigint[], text[]) is
-  'Those of the due jobs p_ids that a claim for these kinds would park, because their lock key or their tenant''s '
-  'limit does not let them start. Private.';
+comment on function mdm._lanes_to_try(text[], uuid[], int) is
+  'The lanes of these kinds and tenants (NULL = all) for a trial that ends at p_last_priority. Private.';
 
--- Reads a sample of the first due jobs of each lane. If all of them are blocked, it goes on to the kind's next
--- priority.
---
--- If the sample is full, a job behind it may be able to start. So the last job of the sample, the "stand-in",
--- represents the unread jobs and counts as not blocked. The worker then gives way and makes a claim, which parks the
--- blocked jobs.
---
--- In a fair kind, whose tenants take turns, the sample also gets the first job of each tenant, so that one tenant's
--- backlog cannot hide the others. If that covers every tenant, there is no stand-in.
-create or replace function mdm._sample_due_jobs(
+-- Asks for two jobs, because in a fair kind the first may belong to the long job's own tenant, and would then hide the
+-- other tenants. The blocked jobs that the trial has parked are back in their lanes afterwards.
+create or replace function mdm._try_claim(
   p_kinds text[],
   p_tenant_ids uuid[],
   p_last_priority int,
+  p_yielding mdm.aa_job,
   out o_ids bigint[],
   out o_blocked_ids bigint[])
 returns record
 language plpgsql
 as $$
 declare
-  c_sample constant int := 50;
-  c_now constant timestamptz := clock_timestamp();
-  v_lanes mdm._claim_lane[] := mdm._due_lanes(p_kinds, p_tenant_ids, c_now);
-  v_lane mdm._claim_lane;
-  v_ids bigint[];
-  v_stand_in_id bigint;
-  v_next record;
-  v_blocked_ids bigint[];
+  v_lanes mdm._claim_lane[];
+  v_now timestamptz;
+  v_first record;
 begin
-  o_ids := array[]::bigint[];
-  o_blocked_ids := array[]::bigint[];
-  while cardinality(v_lanes) > 0 loop
-    v_lane := v_lanes[1];
-    v_lanes := v_lanes[2:];
-    continue when v_lane.priority > p_last_priority;
-    v_ids := array(
-      select j.id
-      from mdm._jobs_of_lane(v_lane.job_kind, v_lane.tenant_id, v_lane.priority, v_lane.times) j
-      limit c_sample);
-    v_stand_in_id := v_ids[c_sample];
-    if v_stand_in_id is not null and v_lane.is_fair and v_lane.tenant_id is null then
-      v_next := mdm._next_turns(v_lane, mdm._first_turn(), c_sample, p_has_early_jobs => false);
-      if v_next.o_saw_all and cardinality(v_next.o_turns) < c_sample then
-        v_stand_in_id := null;
-      end if;
-      v_ids := v_ids || array(
-        select j.id
-        from unnest(v_next.o_turns, v_next.o_sinces) t (turn, since)
-        cross join lateral (
-          select a.id
-          from mdm._jobs_of_lane(v_lane.job_kind, t.turn, v_lane.priority, v_lane.times * mdm._times_since(t.since)) a
-          limit 1) j
-        where j.id <> all (v_ids));
+  if p_yielding.id is not null then
+    perform from mdm.aa_job j where j.id = p_yielding.id for no key update skip locked;
+    if not found then
+      return;
     end if;
-    v_blocked_ids := array_remove(mdm._jobs_to_be_parked(v_ids, p_kinds), v_stand_in_id);
-    o_ids := o_ids || v_ids;
-    o_blocked_ids := o_blocked_ids || v_blocked_ids;
-    if v_ids <@ v_blocked_ids and not v_lane.is_floored then
-      v_lane.priority := v_lane.priority + 1;
-      v_lanes := v_lanes || mdm._first_due_lane(v_lane, c_now);
-    end if;
-  end loop;
+    perform mdm.yield_job(p_yielding.id, p_yielding.lease_no);
+  end if;
+  v_lanes := mdm._lanes_to_try(p_kinds, p_tenant_ids, p_last_priority);
+  v_now := clock_timestamp();
+  v_first := mdm._lock_next_jobs(v_lanes, p_limit => 2, p_ahead => 0, p_kept_ids => '{}', p_skipped => null,
+    p_now => v_now, io_last_turns => null);
+  o_ids := v_first.o_ids;
+  if v_first.o_may_wait and o_ids <> '{}' then
+    select r.io_ids, r.o_parked_ids
+    into o_ids, o_blocked_ids
+    from mdm._admit_in_rounds(v_lanes, p_kinds, p_limit => 2, p_now => v_now, p_keeps_polling => true,
+      p_are_all => v_first.o_are_all, io_ids => v_first.o_ids, io_turns => null, io_may_expire => false,
+      io_has_expired => false) r;
+  end if;
+  raise exception using errcode = 'MJ999', message = 'only a trial';
+exception
+  when sqlstate 'MJ999' or sqlstate 'MJ001' then  -- MJ001: the run of p_yielding has ended meanwhile
+    return;
 end
 $$;
 
-comment on function mdm._sample_due_jobs(text[], uuid[], int) is
-  'The first due jobs of these kinds and tenants (NULL = all) up to a priority, and those of them that a claim would '
-  'park. Private.';
+comment on function mdm._try_claim(text[], uuid[], int, mdm.aa_job) is
+  'The next two jobs up to a priority that a claim for these kinds and tenants (NULL = all) would start, and the '
+  'blocked jobs that it would park. If p_yielding is not NULL, that running job gives way first. Changes nothing. '
+  'Private.';
 
-create or replace function mdm._kinds_without_room(p_kinds text[], p_leaving_kind text)
-returns text[]
+-- A busy worker makes no claim, so without this every trial would have to get past the same blocked jobs. p_ids
+-- must include the jobs that the trial has admitted, because the others may be blocked only by those.
+create or replace function mdm._park_blocked_jobs(p_ids bigint[], p_kinds text[])
+returns void
 language plpgsql
-stable
-parallel safe
 as $$
 declare
-  v_limit mdm._limit;
-  v_kinds text[] := array[]::text[];
+  c_now constant timestamptz := clock_timestamp();
+  v_ids bigint[];
+  v_admission record;
 begin
-  for v_limit in select l.* from mdm._limits_of_kinds(p_kinds) l loop
-    if p_leaving_kind = any (v_limit.job_kinds) and v_limit.max_running < mdm._unlimited() then
-      v_limit.max_running := v_limit.max_running + 1;
-    end if;
-    if mdm._free_kind_slots(v_limit) <= 0 then
-      v_kinds := v_kinds || v_limit.job_kinds;
-    end if;
-  end loop;
-  return v_kinds;
+  v_ids := array(
+    select j.id
+    from mdm.aa_job j
+    where j.id = any (p_ids)
+      and (j.status = 'pending' and j.available_at <= c_now) is true  -- IS TRUE keeps the planner to the primary key
+    for update skip locked);
+  v_admission := mdm._admit_jobs(v_ids, p_admitted_ids => '{}', p_kinds => p_kinds, p_has_rate => true);
+  perform mdm._park_jobs_behind(v_admission.o_parked_ids, v_admission.o_ids, p_kinds, p_limit => 1024, p_now => c_now);
+  perform mdm._take_tokens(v_admission.o_parked_ids, '{}');  -- takes none, and only sets the timers of those jobs
 end
 $$;
 
-comment on function mdm._kinds_without_room(text[], text) is
-  'The kinds that cannot start a job because of a limit for all tenants together: its rate has no token, or it has no '
-  'free slot even after a running job of p_leaving_kind has given up its slot. Private.';
+comment on function mdm._park_blocked_jobs(bigint[], text[]) is
+  'Parks those of the due jobs that are still blocked, as a claim for these kinds would. Private.';
 
--- Looks for a due job that would be claimed before p_job, and whose kind has a free slot and a token:
---   - A blocked job counts only if it is more urgent, and may be waiting for the lock key or slot that p_job itself
---     holds.
---   - Any other job counts if it is more urgent. At the same priority, it counts if it is due earlier than p_job would
---     be. If both kinds are fair, it also counts if it has another kind or tenant, because their turn will come.
-create or replace function mdm._would_lose_worker(p_job mdm.aa_job, p_due_ids bigint[], p_blocked_ids bigint[])
+-- A trial in which a job gives way is expensive, and can only find more if one of these jobs would go before it.
+create or replace function mdm._jobs_held_up_by(p_job mdm.aa_job, p_tenant_ids uuid[])
+returns bigint[]
+language plpgsql
+as $$
+declare
+  c_sample constant int := 16;  -- the first jobs on a key can be of kinds that the worker does not serve
+begin
+  return array(
+    select w.id
+    from mdm._waiting_jobs(mdm._key_limit(p_job.tenant_id, p_job.lock_key), c_sample) w
+    union all
+    select n.id
+    from mdm._limits_of_kinds(array[p_job.job_kind]) l
+    cross join lateral (
+      select w.id
+      from mdm._first_waiting_jobs(p_job.tenant_id, l.job_kinds) w
+      where mdm._max_running_of_tenant(l, p_job.tenant_id) is not null
+      union all
+      select j.id
+      from unnest(mdm._due_lanes(l.job_kinds, p_tenant_ids, clock_timestamp())) d
+      cross join lateral (
+        select a.id from mdm._jobs_of_lane(d.job_kind, d.tenant_id, d.priority, d.times) a limit 1) j
+      where l.max_running is not null) n);
+end
+$$;
+
+comment on function mdm._jobs_held_up_by(mdm.aa_job, uuid[]) is
+  'The first jobs that may be waiting for the lock key or slots of a running job. Private.';
+
+create or replace function mdm._would_be_overtaken(p_job mdm.aa_job, p_ids bigint[], p_kinds text[])
 returns boolean
 language plpgsql
 as $$
 declare
-  c_kind constant mdm.aa_job_kind := (select k from mdm.aa_job_kind k where k.job_kind = p_job.job_kind);
-  c_due_at constant timestamptz := mdm._due_time_after_yield(p_job.id);
-  v_kinds text[];
+  v_other record;
+  v_due_at timestamptz;
 begin
-  with due as materialized (
-    select j.id, j.job_kind, j.tenant_id, j.lock_key, j.priority, j.available_at
+  for v_other in
+    select j.priority, coalesce(j.due_at, j.available_at) as due_at,
+      -- Fair kinds and their tenants take turns, whatever the due times.
+      (j.job_kind, j.tenant_id) is distinct from (p_job.job_kind, p_job.tenant_id) and (
+        select bool_and(mdm._is_fair(k)) from mdm.aa_job_kind k where k.job_kind in (j.job_kind, p_job.job_kind))
+        as has_own_turn
     from mdm.aa_job j
-    where j.id = any (p_due_ids))
-  select array_agg(distinct d.job_kind)
-  into v_kinds
-  from due d
-  join mdm.aa_job_kind k on k.job_kind = d.job_kind
-  where case
-    when d.id = any (p_blocked_ids) then d.priority < p_job.priority
-      and d.tenant_id is not distinct from p_job.tenant_id
-      and (d.lock_key = p_job.lock_key
-        or (mdm._lock_name(k) = mdm._lock_name(c_kind) and p_job.limited_by is not null))
-      and not exists (
-        select from jsonb_each_text(mdm._key_tokens(d.job_kind, d.tenant_id, d.lock_key)) t where t.value = '0')
-    when d.priority <> p_job.priority then d.priority < p_job.priority
-    else d.available_at < c_due_at
-      or (mdm._is_fair(k) and mdm._is_fair(c_kind)
-        and (d.job_kind, d.tenant_id) is distinct from (p_job.job_kind, p_job.tenant_id))
-  end;
-  return v_kinds is not null and not v_kinds <@ mdm._kinds_without_room(v_kinds, p_job.job_kind);
+    where j.id = any (p_ids)
+      and (j.id <> p_job.id and j.priority <= p_job.priority and j.job_kind = any (p_kinds)) is true
+  loop
+    v_due_at := coalesce(v_due_at, mdm._due_time_after_yield(p_job.id));
+    if v_other.priority < p_job.priority or v_other.has_own_turn or v_other.due_at < v_due_at then
+      return true;
+    end if;
+  end loop;
+  return false;
 end
 $$;
 
-comment on function mdm._would_lose_worker(mdm.aa_job, bigint[], bigint[]) is
-  'Whether one of the due jobs could start ahead of the running job p_job, if p_job gave way. Private.';
+comment on function mdm._would_be_overtaken(mdm.aa_job, bigint[], text[]) is
+  'Whether any of the jobs p_ids that have one of these kinds would go before the running job p_job in the order of '
+  'claims, if p_job gave way. Private.';

@@ -2,8 +2,10 @@
 
 import pytest
 
-from factories.jobs import call, claim, claim_one, enqueue, finish, make_kind, make_tenant, status
+from factories.floors import old_snapshot, report_old_snapshot, survey
+from factories.jobs import call, claim, claim_one, cool_down, enqueue, finish, make_kind, make_tenant, status
 from factories.limits import parked, pass_time, share_limit
+from installed import bind_to_tenant
 
 KINDS = ["long", "other"]
 
@@ -71,6 +73,53 @@ def test_job_yields_to_a_parked_one_once_its_token_has_arrived(conn, tenant, rat
     assert status(conn, first) == "done"
 
 
+@pytest.mark.parametrize("remedy", ["end the cool-down", "raise the limit", "cancel the blocker"])
+def test_job_yields_to_a_parked_one_that_an_operator_has_freed(conn, tenant, remedy):
+    make_kind(conn, "other", strict_order=True, max_running_per_tenant=1)
+    long = start(conn)
+    key = "a" if remedy == "cancel the blocker" else None
+    first = enqueue(conn, "other", tenant_id=tenant, lock_key=key, priority=200)
+    claimed = claim_one(conn, "other")
+    if remedy == "end the cool-down":
+        cool_down(conn, claimed, delay="1 hour", per_tenant=True)
+    elif remedy == "cancel the blocker":
+        call(conn, "release_job", job_id=first, lease_no=claimed["lease_no"], retry_after="1 hour")
+    urgent = enqueue(conn, "other", tenant_id=tenant, lock_key=key, priority=1)
+    assert found(conn, long) == []
+    assert parked(conn) == [urgent]
+
+    if remedy == "end the cool-down":
+        call(conn, "end_cool_down", name="other")
+    elif remedy == "raise the limit":
+        call(conn, "set_tenant_limit", tenant_id=tenant, job_kind="other", settings={"max_running": 2})
+    else:
+        call(conn, "cancel_job", job_id=first)
+    conn.execute("reset mdm.sweep_at")  # as it is half a second later
+    assert found(conn, long) == [long]
+
+
+@pytest.mark.parametrize("is_parked", [False, True])
+@pytest.mark.parametrize("limit", ["lock key", "max_running", "max_running_per_tenant"])
+def test_job_yields_to_an_urgent_one_that_waits_for_what_it_holds(conn, connect, tenant, limit, is_parked):
+    """The login is bound, and an old snapshot is open."""
+    options = {"tenant_id": tenant, "lock_key": "a" if limit == "lock key" else None}
+    if limit != "lock key":
+        make_kind(conn, "long", **{limit: 1})
+    bind_to_tenant(conn, "test_mdm_worker", tenant)
+    worker = connect(user="test_mdm_worker")
+    with old_snapshot(connect()):
+        long = start(conn, **options)
+        report_old_snapshot(conn)
+        survey(conn, every_line=True)
+        enqueue(conn, "other", tenant_id=make_tenant(conn), priority=1)
+        assert found(worker, long) == []
+        urgent = enqueue(conn, "long", priority=1, **options)
+        if is_parked:
+            assert claim(conn, "long") == []
+        assert found(worker, long) == [long]
+    assert (status(conn, long), status(conn, urgent)) == ("running", "pending")
+
+
 def test_job_keeps_its_lock_key_from_an_urgent_one_that_has_no_token(conn):
     make_kind(conn, "other", max_rate_per_lock_key="1/h")
     enqueue(conn, "other", lock_key="a")
@@ -105,14 +154,34 @@ def test_jobs_that_wait_for_a_lock_key_neither_count_nor_hide_others(conn):
     assert found(conn, long) == [long]
 
 
-def test_job_yields_once_so_that_a_blocked_backlog_is_parked(conn):
+def test_blocked_backlog_is_parked_and_no_job_yields_to_it(conn):
     long = start(conn)
     start(conn, "other", lock_key="a")
     for _ in range(60):
         enqueue(conn, "other", lock_key="a")
-    assert found(conn, long) == [long]
-    assert claim(conn, *KINDS) == []
     assert found(conn, long) == []
+    assert len(parked(conn)) == 60
+
+
+def test_blocked_backlog_behind_the_last_free_slot_of_a_tenant_is_parked(conn, tenant):
+    make_kind(conn, "other", fair=True, max_running_per_tenant=1)
+    long = start(conn)
+    _, *behind = (enqueue(conn, "other", tenant_id=tenant) for _ in range(60))
+    assert found(conn, long) == [long]
+    assert parked(conn) == behind
+
+
+def test_later_job_of_its_own_tenant_hides_no_other_tenant(conn):
+    make_kind(conn, "long", fair=True)
+    tenants = [make_tenant(conn), make_tenant(conn)]
+    long = start(conn, tenant_id=tenants[0], lock_key="a")
+    enqueue(conn, "long", tenant_id=tenants[1])
+    finish(conn, claim_one(conn, "long"))  # so the first tenant has the next turn
+    enqueue(conn, "long", tenant_id=tenants[0], lock_key="a")
+    enqueue(conn, "long", tenant_id=tenants[0])
+    assert found(conn, long) == []
+    enqueue(conn, "long", tenant_id=tenants[1])
+    assert found(conn, long) == [long]
 
 
 def test_job_does_not_yield_to_one_that_it_would_stay_ahead_of(conn):

@@ -419,7 +419,7 @@ def expiring(conn: Connection) -> Iterator[Step]:
     long = claim_one(conn, yielding)
     enqueue(conn, yielding, **request)
     asked = {"job_ids": [long["id"]], "kinds": [yielding]}
-    yield "find_jobs_to_yield", {PKEY, CLAIM}, lambda by: call(by, "find_jobs_to_yield", **asked)
+    yield "find_jobs_to_yield", {PKEY, CLAIM, KEY}, lambda by: call(by, "find_jobs_to_yield", **asked)
     yield "yield_job", {PKEY}, lambda by: call(by, "yield_job", job_id=long["id"], lease_no=long["lease_no"])
     yield "claim_job, resumed", {CLAIM, PKEY, KEY}, lambda by: claim(by, yielding, limit=2)
     conn.execute("update mdm.aa_job set claimed_by = 'earlier' where status = 'running' and job_kind = %s", [yielding])
