@@ -167,6 +167,19 @@ $$;
 comment on function mdm._tenant_or_nil(uuid) is
   'Returns the tenant, or the nil UUID for NULL. Private.';
 
+create or replace function mdm._is_paused(p_kind mdm.aa_job_kind, p_at timestamptz)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select (p_kind.paused_until > p_at) is true;
+$$;
+
+comment on function mdm._is_paused(mdm.aa_job_kind, timestamptz) is
+  'Returns whether a kind is paused at this time. v_job_counts, the built-in kinds and the Python package may not call '
+  'this, and repeat its expression. Private.';
+
 create or replace function mdm._has_shared_tenant_rate(p_shared_limit text)
 returns boolean
 language plpgsql

@@ -108,7 +108,7 @@ begin
     from mdm.aa_job_kind r
     where r.job_kind = any (c_limit.job_kinds)
       and case
-        when r.job_kind = any (p_served_kinds) or r.paused_until > c_now then false
+        when r.job_kind = any (p_served_kinds) or mdm._is_paused(r, c_now) then false
         when exists (
           select from mdm._running_jobs(r.job_kind) j
           where p_scope = 'kind' or j.tenant_id is not distinct from p_tenant_id) then true

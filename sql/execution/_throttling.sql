@@ -84,7 +84,7 @@ begin
         mdm._tenant_limit(p_job.tenant_id, k.job_kind), mdm._key_limit(p_job.tenant_id, p_job.lock_key)]) q (name)
       cross join lateral mdm._waiting_jobs(q.name, c_sampled) j) s (id, due_at)
     cross join lateral (select j.* from mdm.aa_job j where j.id = s.id offset 0) w
-    where (k.paused_until > statement_timestamp()) is not true
+    where not mdm._is_paused(k, statement_timestamp())
       and s.due_at < p_since
       and w.job_kind = k.job_kind
       and mdm._is_in_scope(p_scope, w.tenant_id, w.lock_key)

@@ -8,7 +8,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
   select mdm.require_isolation();
-  select k.job_kind, k.stale_ttl, k.handler_timeout, coalesce(k.paused_until > clock_timestamp(), false)
+  select k.job_kind, k.stale_ttl, k.handler_timeout, mdm._is_paused(k, clock_timestamp())
   from mdm.aa_job_kind k
   where k.job_kind = any (p_kinds)
   order by k.job_kind;

@@ -488,7 +488,7 @@ begin
       cross join lateral (select a.*, a as job from mdm.aa_job a where a.id = o.id offset 0) j
       cross join lateral mdm._diagnose(j.job, k) d
       where k.warn_after is not null
-        and (k.paused_until > clock_timestamp()) is not true
+        and not mdm._is_paused(k, clock_timestamp())
         and j.status = 'pending'
         and j.job_kind = k.job_kind
         and d.o_cause is not null

@@ -593,7 +593,7 @@ begin
     return query select o.*, c_none, null::bigint, clock_timestamp() from mdm._turn_obstacles(p_job, v_kind) o;
   end if;
   return query select o.* from mdm._time_obstacles(p_job) o;
-  if v_kind.paused_until > clock_timestamp() then
+  if mdm._is_paused(v_kind, clock_timestamp()) then
     return query select 'kind paused'::text,
       case when mdm.is_bound_login() then 'paused by an operator'
         else coalesce(v_kind.paused_reason, 'no reason given') end,

@@ -18,7 +18,7 @@ begin
     from mdm.aa_job_kind k
     where case
       when k.job_kind = p_job.job_kind then true
-      when k.paused_until > p_now then false
+      when mdm._is_paused(k, p_now) then false
       when (select bool_and(k.job_kind = any (r.kinds)) from runner r)
         or (k.shared_limit = p_kind.shared_limit and mdm._shares_room_or_is_cooling(k))
         then not exists (

@@ -305,7 +305,7 @@ begin
       group by f.job_id) c
     cross join lateral (select a.* from mdm.aa_job a where a.id = c.job_id offset 0) j
     join mdm.aa_job_kind k on k.job_kind = j.job_kind
-    where (k.paused_until > v_now) is not true
+    where not mdm._is_paused(k, v_now)
       and (j.run_alone or j.recoveries > 1)
       and (j.completed_at is null or (j.status = 'dlq' and c.last_at > v_now - interval '15 minutes'))
     group by j.job_kind
@@ -358,7 +358,7 @@ begin
       select r.job_kind, array_agg(r.tenant_id) filter (where not r.whole_kind) as tenant_ids
       from retrying r
       join mdm.aa_job_kind k on k.job_kind = r.job_kind
-      where (k.paused_until > v_now) is not true
+      where not mdm._is_paused(k, v_now)
         and r.jobs >= (
           select count(*)
           from done d
@@ -459,7 +459,7 @@ begin
       join mdm.aa_job_kind k on k.job_kind = s.job_kind
       where not (s.overlap or s.paused)
         and s.problem is null
-        and (k.paused_until > v_now) is not true
+        and not mdm._is_paused(k, v_now)
         and coalesce(s.last_at, '-infinity') < v_now - k.warn_after
         -- Two daily runs lie a day apart, less a change of the clocks. This spares most calls of next_time.
         and (mdm._is_frequent(s.cron) or coalesce(s.last_at, '-infinity') < v_now - interval '22 hours')

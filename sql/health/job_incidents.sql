@@ -25,7 +25,7 @@ begin
     with active as materialized (
       select k as kind, k.job_kind
       from mdm.aa_job_kind k
-      where (k.paused_until > clock_timestamp()) is not true),
+      where not mdm._is_paused(k, clock_timestamp())),
     crash as materialized (select c.* from mdm._check_crashes() c),
     certain as materialized (
       select c.* from crash c

@@ -42,7 +42,7 @@ as $$
     ('mdm_jobs_due', coalesce(d.claimable + d.parked, 0)::double precision),
     ('mdm_jobs_waiting', coalesce(d.parked, 0)),
     ('mdm_jobs_resumable', coalesce(w.jobs, 0)),
-    ('mdm_jobs_paused', (k.paused_until > clock_timestamp() is true)::int),
+    ('mdm_jobs_paused', mdm._is_paused(k, clock_timestamp())::int),
     ('mdm_jobs_at_max_rate', (mdm._may_need_tokens(k) and exists (
       select from mdm._limits_of_kinds(array[k.job_kind]) l where mdm._is_rate_reached(l, 'kind', null)))::int),
     ('mdm_jobs_recently_dead', (

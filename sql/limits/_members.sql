@@ -39,7 +39,7 @@ as $$
   select k.job_kind
   from mdm.aa_job_kind k
   where k.shared_limit = p_shared_limit
-    and (k.paused_until is null or k.paused_until <= p_now)
+    and not mdm._is_paused(k, p_now)
     and ((k.max_running is null and k.max_rate is null and not k.has_cool_downs) or mdm._has_own_room(k.job_kind));
 $$;
 

@@ -32,9 +32,9 @@ begin
   return query
     select k.job_kind, least(c.due + c.waiting, p_limit), c.waiting, c.later, c.running, c.dlq,
       case when c.due > 0 then mdm.oldest_due(k.job_kind) end,
-      case when not k.enabled then 'disabled' when k.paused_until > v_now then 'paused' else 'open' end,
-      case when k.paused_until > v_now then nullif(k.paused_until, 'infinity') end,
-      case when k.paused_until > v_now and v_sees_reasons then k.paused_reason end
+      case when not k.enabled then 'disabled' when mdm._is_paused(k, v_now) then 'paused' else 'open' end,
+      case when mdm._is_paused(k, v_now) then nullif(k.paused_until, 'infinity') end,
+      case when mdm._is_paused(k, v_now) and v_sees_reasons then k.paused_reason end
     from mdm.aa_job_kind k
     cross join lateral (
       select (select count(*) from (select from mdm._unparked_jobs(k.job_kind, c_due) limit p_limit) d) as due,
