@@ -139,8 +139,8 @@ begin
     -- A key is reserved for its next jobs, even if they wait for a limit or rate of another kind.
     left join lateral (
       select coalesce(nullif(k.o_waiting_id, p_job.id), k.o_ids[cardinality(k.o_ids)])
-      from mdm._next_jobs_of_key(p_job.tenant_id, p_job.lock_key, '{}', mdm._current_key_rules(),
-        mdm._floors_of_limit(l.name)) k
+      from mdm._next_jobs_of_key(p_job.tenant_id, p_job.lock_key, p_kinds => '{}', p_rules => mdm._current_key_rules(),
+        p_floors => mdm._floors_of_limit(l.name)) k
       where l.scope = 'key' and l.running < l.max_running and p_job.id <> all (k.o_ids)
       offset 0) n (id) on true
     where l.running >= l.max_running

@@ -198,8 +198,8 @@ begin
     end
     offset 0) k
   cross join lateral unnest((mdm._next_jobs_of_key(k.tenant_id, k.lock_key,
-    case when p_tenant_ids is null or k.tenant_id = any (p_tenant_ids) then p_kinds else '{}' end,
-    (select mdm._current_key_rules()), k.floors)).o_ids) n (id);
+    p_kinds => case when p_tenant_ids is null or k.tenant_id = any (p_tenant_ids) then p_kinds else '{}' end,
+    p_rules => (select mdm._current_key_rules()), p_floors => k.floors)).o_ids) n (id);
   return v_ids;
 end
 $$;
@@ -252,8 +252,9 @@ begin
       select a.id, array_agg(a.id) over (rows unbounded preceding) as ids from mdm._waiting_jobs(t.name, t.share) a) o
     where t.free <= t.share
       and (select j.lock_key is null
-          or j.id = any ((mdm._next_jobs_of_key(j.tenant_id, j.lock_key, '{}', (select mdm._current_key_rules()),
-            mdm._floors_of_limit(mdm._key_limit(j.tenant_id, j.lock_key)))).o_ids)
+          or j.id = any ((mdm._next_jobs_of_key(j.tenant_id, j.lock_key, p_kinds => '{}',
+            p_rules => (select mdm._current_key_rules()),
+            p_floors => mdm._floors_of_limit(mdm._key_limit(j.tenant_id, j.lock_key)))).o_ids)
         from mdm.aa_job j
         where j.id = o.id)
     offset greatest(t.free - 1, 0)
