@@ -45,7 +45,8 @@ begin
   then
     return false;
   end if;
-  -- One branch with a tenant and one without, as in _newest_of_key. IS TRUE keeps the planner to the index of keys.
+  -- One branch with a tenant and one without, as in _newest_of_key. The last condition of each finds the unfinished
+  -- jobs, in a form that keeps the planner to the index of keys.
   return not exists (
     select
     from mdm.aa_job o
@@ -53,7 +54,7 @@ begin
       and o.job_kind = v_job.job_kind
       and o.idempotency_key = v_job.idempotency_key
       and o.key_no < v_job.key_no
-      and (o.completed_at is null) is true
+      and (o.completed_at = o.completed_at) is not true
     union all
     select
     from mdm.aa_job o
@@ -62,7 +63,7 @@ begin
       and o.job_kind = v_job.job_kind
       and o.idempotency_key = v_job.idempotency_key
       and o.key_no < v_job.key_no
-      and (o.completed_at is null) is true);
+      and (o.completed_at = o.completed_at) is not true);
 end
 $$;
 

@@ -21,7 +21,7 @@ begin
   select j.id, 'jobrunner.gave_way', 'true'
   from mdm.aa_job j
   where j.id = p_job_id
-    and (j.idempotency_key is not null) is true  -- IS TRUE keeps the planner to the primary key
+    and (j.idempotency_key = j.idempotency_key) is true  -- it has a key; this form keeps the planner to the primary key
   on conflict do nothing;
   v_due_at := mdm._due_time_after_yield(p_job_id);
   -- A high count of releases is a sign of a job that gets nowhere. This job has made progress, so the count starts

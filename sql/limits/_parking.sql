@@ -33,7 +33,7 @@ begin
       and mdm._tenant_max_running(k, j.tenant_id, j.limited_by) is not null
     offset 0) l (name)
   where j.id = any (p_job_ids)
-    and (j.lock_key is not null or j.limited_by is not null) is true  -- IS TRUE makes the planner use the primary key
+    and coalesce(j.lock_key, j.limited_by) is not null  -- COALESCE makes the planner use the primary key
     and l.name is not null;
 end
 $$;

@@ -41,7 +41,7 @@ begin
     select j.id
     from mdm.aa_job j
     where j.id = (select mdm._latest_job(p_first_id))
-      and (j.completed_at is null) is true);
+      and (j.completed_at = j.completed_at) is not true);  -- unfinished; this form keeps the planner to the primary key
 end
 $$;
 
