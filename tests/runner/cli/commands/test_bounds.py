@@ -4,9 +4,10 @@ import json
 
 import pytest
 
-from factories.jobs import add_ended, claim, enqueue_many, make_kind
+from factories.jobs import add_ended, call, claim, enqueue_many, make_kind, refused
 from factories.outbox import make_endpoint, make_events
 from incli import run
+from jobrunner.db.queries.webhooks import REPLAY_LIMIT
 
 DEAD_DELIVERIES = """
     insert into mdm.aa_webhook_delivery (event_id, endpoint_id, status, completed_at)
@@ -64,3 +65,10 @@ def test_webhook_lists_and_warnings_say_where_they_stop(conn, dsn, tenant):
     assert "more than these 50" in answer(dsn, "webhooks", "dead")[1]
     assert answer(dsn, "webhooks", "dead", "--limit", "1002")[1] == ""
     assert "1000 or more dead" in run(dsn, "status")[1]
+
+
+def test_replay_of_deliveries_asks_for_as_many_as_one_call_allows(conn, tenant):
+    endpoint_id = make_endpoint(conn, tenant)
+    call(conn, "replay_deliveries", endpoint_id=endpoint_id, limit=REPLAY_LIMIT)
+    with refused("MJ005"):
+        call(conn, "replay_deliveries", endpoint_id=endpoint_id, limit=REPLAY_LIMIT + 1)
