@@ -141,7 +141,7 @@ $$;
 comment on function mdm._is_handler_step(text) is
   'Returns whether a step with this name is work that a handler has done. Private.';
 
--- It is merged into the value of the attempt's step.
+-- The mark of a crash is merged into the value of the attempt's step.
 create or replace function mdm._crash_mark()
 returns jsonb
 language sql

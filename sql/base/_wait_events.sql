@@ -17,7 +17,7 @@ $$;
 comment on function mdm._is_waiting(bigint) is
   'Returns whether a job has an open wait, or is the callback of an open batch. Private.';
 
--- Such a job is pending for most of its life, but has begun its work as a running job has.
+-- A workflow is a job that has opened a wait. It is pending most of the time, but its work has already begun.
 create or replace function mdm._is_workflow(p_job_id bigint)
 returns boolean
 language plpgsql
@@ -33,8 +33,8 @@ $$;
 
 comment on function mdm._is_workflow(bigint) is 'Returns whether a job has ever begun a wait. Private.';
 
--- Such a job has not failed: a replay continues it once its code or input is corrected. So its parents go on waiting,
--- and cancelling treats it as unfinished. Its worker saves the step together with the failure.
+-- A dead job that needs repair has not failed for good: a replay continues it once its code or input is corrected. So
+-- its parents go on waiting, and cancelling treats it as unfinished. Its worker saves the step with the failure.
 create or replace function mdm._needs_repair(p_job_id bigint)
 returns boolean
 language plpgsql

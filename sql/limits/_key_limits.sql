@@ -56,7 +56,7 @@ $$;
 
 comment on function mdm._key_of_bucket(mdm.aa_job_bucket) is 'The lock key of a bucket; NULL = none. Private.';
 
--- Such a bucket is named "tenant <tenant> <limit> <key>". This must stay the expression of ix_aa_job_bucket_unused.
+-- A key's bucket is named "tenant <tenant> <limit> <key>". This must stay the expression of ix_aa_job_bucket_unused.
 create or replace function mdm._is_key_bucket(p_bucket mdm.aa_job_bucket)
 returns boolean
 language sql

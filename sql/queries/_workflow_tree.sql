@@ -81,8 +81,9 @@ $$;
 comment on function mdm._summarize_wait(bigint, int, jsonb) is
   'Counts all items of a wait by status, and returns the places of the first jobs and signals of each. Private.';
 
--- The budget goes to the job itself, then to its ancestors, then to the others level by level, and within a job to its
--- latest waits. path has the wait number and place of each step down from the root, and so sorts the rows into a tree.
+-- Returns a limited part of a workflow's tree: first the job itself, then its ancestors, and then the other jobs level
+-- by level. Within a job, the latest waits come first. path has the wait number and place of each step down from the
+-- root, and so sorts the rows into a tree.
 create or replace function mdm._workflow_rows(p_job_id bigint)
 returns table (
   path int[],

@@ -50,7 +50,7 @@ def run_test_job(job: Awaitable[T], *, uses_django: bool, hook_loop: asyncio.Abs
     async def run() -> T:
         return await job
 
-    # It has no argument for the loop, but returns to that of an enclosing sync_to_async, as in an async test.
+    # async_to_sync takes no loop, but reuses the loop of an enclosing sync_to_async, as in an async test.
     caller = SyncToAsync.threadlocal
     outer = getattr(caller, "main_event_loop", None)
     caller.main_event_loop = hook_loop or (outer if outer and outer.is_running() else shared_loop().started())

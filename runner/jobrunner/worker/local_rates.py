@@ -18,9 +18,11 @@ from jobrunner.execution.outcome import GAVE_WAY
 from jobrunner.job import ClaimedRow
 
 HORIZON_SECONDS: Final = 900.0  # a job that gets no token is postponed by at most this
-JITTER: Final = 0.1  # of the time of one token; of the horizon, where all meet
-SOON_SECONDS: Final = 1.0  # the short queue is so long,
-SOON_JOBS: Final = 20  # or has so many jobs
+# Randomizes a delay by this share of one token's interval, or of HORIZON_SECONDS if the delay is capped.
+JITTER: Final = 0.1
+# The queue of briefly postponed jobs covers this many seconds, or this many jobs if they take longer.
+SOON_SECONDS: Final = 1.0
+SOON_JOBS: Final = 20
 LATE_SECONDS: Final = 0.25  # a job that was postponed may come so late without the loss of a token
 SLOW_RPS: Final = 0.05  # at slower rates, polling once a second is enough
 
