@@ -1,6 +1,6 @@
 -- Finds out for find_jobs_to_yield which jobs a busy worker's next claim would start. It runs the claim's own code as a
 -- "trial", in a subtransaction that it rolls back. So it knows every limit that a claim knows, but takes no token or
--- turn, and has let go of its locks long before the commit. Another worker's claim can still get those jobs first.
+-- turn, and has released its locks before the commit. Another worker's claim can still get those jobs first.
 --
 -- A "lane" holds the due jobs of one kind and priority. A due job is "blocked" if its lock key or its tenant's limit
 -- does not let it start. A claim "parks" such a job: it takes the job out of its lane until the key or limit is free.
@@ -31,56 +31,7 @@ $$;
 comment on function mdm._lanes_to_try(text[], uuid[], int) is
   'The lanes of these kinds and tenants (NULL = all) for a trial that ends at p_last_priority. Private.';
 
--- Asks for two jobs, because in a fair kind the first may belong to the long job's own tenant, and would then hide the
--- other tenants. The blocked jobs that the trial has parked are back in their lanes afterwards.
-create or replace function mdm._try_claim(
-  p_kinds text[],
-  p_tenant_ids uuid[],
-  p_last_priority int,
-  p_yielding mdm.aa_job,
-  out o_ids bigint[],
-  out o_blocked_ids bigint[])
-returns record
-language plpgsql
-as $$
-declare
-  v_lanes mdm._claim_lane[];
-  v_now timestamptz;
-  v_first record;
-begin
-  if p_yielding.id is not null then
-    perform from mdm.aa_job j where j.id = p_yielding.id for no key update skip locked;
-    if not found then
-      return;
-    end if;
-    perform mdm.yield_job(p_yielding.id, p_yielding.lease_no);
-  end if;
-  v_lanes := mdm._lanes_to_try(p_kinds, p_tenant_ids, p_last_priority);
-  v_now := clock_timestamp();
-  v_first := mdm._lock_next_jobs(v_lanes, p_limit => 2, p_ahead => 0, p_kept_ids => '{}', p_skipped => null,
-    p_now => v_now, io_last_turns => null);
-  o_ids := v_first.o_ids;
-  if v_first.o_may_wait and o_ids <> '{}' then
-    select r.io_ids, r.o_parked_ids
-    into o_ids, o_blocked_ids
-    from mdm._admit_in_rounds(v_lanes, p_kinds, p_limit => 2, p_now => v_now, p_keeps_polling => true,
-      p_are_all => v_first.o_are_all, io_ids => v_first.o_ids, io_turns => null, io_may_expire => false,
-      io_has_expired => false) r;
-  end if;
-  raise exception using errcode = 'MJ999', message = 'only a trial';
-exception
-  when sqlstate 'MJ999' or sqlstate 'MJ001' then  -- MJ001: the run of p_yielding has ended meanwhile
-    return;
-end
-$$;
-
-comment on function mdm._try_claim(text[], uuid[], int, mdm.aa_job) is
-  'The next two jobs up to a priority that a claim for these kinds and tenants (NULL = all) would start, and the '
-  'blocked jobs that it would park. If p_yielding is not NULL, that running job gives way first. Changes nothing. '
-  'Private.';
-
--- A busy worker makes no claim, so without this every trial would have to get past the same blocked jobs. p_ids
--- must include the jobs that the trial has admitted, because the others may be blocked only by those.
+-- p_ids must include the jobs that the trial has admitted, because the others may be blocked only by those.
 create or replace function mdm._park_blocked_jobs(p_ids bigint[], p_kinds text[])
 returns void
 language plpgsql
@@ -104,6 +55,75 @@ $$;
 
 comment on function mdm._park_blocked_jobs(bigint[], text[]) is
   'Parks those of the due jobs that are still blocked, as a claim for these kinds would. Private.';
+
+-- Asks for two jobs, because in a fair kind the first may belong to the long job's own tenant, and would then hide the
+-- other tenants.
+create or replace function mdm._try_claim(
+  p_kinds text[],
+  p_tenant_ids uuid[],
+  p_last_priority int,
+  p_yielding mdm.aa_job)
+returns bigint[]
+language plpgsql
+as $$
+declare
+  v_lanes mdm._claim_lane[];
+  v_now timestamptz;
+  v_first record;
+  v_ids bigint[];
+  v_blocked_ids bigint[];
+  v_has_expired boolean;
+begin
+  -- 1. The trial. The variables keep their values when it is rolled back.
+  begin
+    if p_yielding.id is not null then
+      perform
+      from mdm.aa_job j
+      where j.id = p_yielding.id
+        and (j.lease_no = p_yielding.lease_no and j.status = 'running') is true
+      for no key update skip locked;
+      if not found then
+        return null;
+      end if;
+      perform mdm.yield_job(p_yielding.id, p_yielding.lease_no);
+    end if;
+    v_lanes := mdm._lanes_to_try(p_kinds, p_tenant_ids, p_last_priority);
+    v_now := clock_timestamp();
+    v_first := mdm._lock_next_jobs(v_lanes, p_limit => 2, p_ahead => 0, p_kept_ids => '{}', p_skipped => null,
+      p_now => v_now, io_last_turns => null);
+    v_ids := v_first.o_ids;
+    v_has_expired := v_first.o_has_expired;
+    if v_first.o_may_wait and v_ids <> '{}' then
+      select r.io_ids, r.o_parked_ids, r.io_has_expired
+      into v_ids, v_blocked_ids, v_has_expired
+      from mdm._admit_in_rounds(v_lanes, p_kinds, p_limit => 2, p_now => v_now, p_keeps_polling => true,
+        p_are_all => v_first.o_are_all, io_ids => v_ids, io_turns => null, io_may_expire => false,
+        io_has_expired => v_has_expired) r;
+    end if;
+    raise exception using errcode = 'MJ999', message = 'only a trial';
+  exception
+    when sqlstate 'MJ999' then
+      null;
+  end;
+
+  -- 2. A busy worker makes no claim. So take the blocked and expired jobs out of the way now, or every trial would have
+  -- to get past them again.
+  if v_blocked_ids <> '{}' then
+    perform mdm._park_blocked_jobs(v_ids || v_blocked_ids, p_kinds);
+  end if;
+  if v_has_expired then
+    perform mdm._expire_overdue(p_limit => 500, p_now => v_now);
+  end if;
+
+  -- 3. An idle runner may have skipped these jobs, or their limits, during the moment in which they were locked.
+  perform mdm._notify_runners(j.job_kind) from mdm.aa_job j where j.id = any (v_ids);
+  return v_ids;
+end
+$$;
+
+comment on function mdm._try_claim(text[], uuid[], int, mdm.aa_job) is
+  'The next two jobs up to a priority that a claim for these kinds and tenants (NULL = all) would start. If p_yielding '
+  'is not NULL, that running job is taken to give way first. Parks blocked jobs, and cancels expired ones. Private.';
 
 -- A trial in which a job gives way is expensive, and can only find more if one of these jobs would go before it.
 create or replace function mdm._jobs_held_up_by(p_job mdm.aa_job, p_tenant_ids uuid[])

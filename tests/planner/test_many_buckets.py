@@ -144,3 +144,12 @@ def test_slow_buckets_do_not_keep_the_full_ones_of_another_scope(conn, scope):
     claim(conn, KIND)
     pass_time(conn, 3700)
     assert value(conn, "select mdm._drop_full_buckets(1000)") == 1
+
+
+def test_blocked_tenants_do_not_keep_the_full_buckets_of_others(conn, scope):
+    make_kind(conn, KIND, **dict.fromkeys(RATES.values(), "1/s"))
+    conn.execute(DAILY_BUCKETS, {"scope": "tenant", "kind": KIND, "count": 200, "hours": 3})
+    blocked = json.dumps({"rate_limit": {KIND: {"rps": 0, "burst": 1}}})
+    conn.execute("insert into mdm.aa_tenant (id, metadata) select tenant_id, %s from mdm.aa_job_bucket", [blocked])
+    conn.execute(DAILY_BUCKETS, {"scope": scope, "kind": KIND, "count": 5, "hours": 2})
+    assert value(conn, "select mdm._drop_full_buckets(1000)") == 5

@@ -3,7 +3,18 @@
 import pytest
 
 from factories.floors import old_snapshot, report_old_snapshot, survey
-from factories.jobs import call, claim, claim_one, cool_down, enqueue, finish, make_kind, make_tenant, status
+from factories.jobs import (
+    call,
+    claim,
+    claim_one,
+    cool_down,
+    enqueue,
+    enqueue_many,
+    finish,
+    make_kind,
+    make_tenant,
+    status,
+)
 from factories.limits import parked, pass_time, share_limit
 from installed import bind_to_tenant
 
@@ -169,6 +180,31 @@ def test_blocked_backlog_behind_the_last_free_slot_of_a_tenant_is_parked(conn, t
     _, *behind = (enqueue(conn, "other", tenant_id=tenant) for _ in range(60))
     assert found(conn, long) == [long]
     assert parked(conn) == behind
+
+
+@pytest.mark.slow
+def test_many_blocked_jobs_hide_none_that_waits_for_the_slot_of_a_long_job(conn):
+    keys = [str(number) for number in range(400)]
+    for key in keys:
+        enqueue(conn, "other", lock_key=key)
+    claim(conn, "other", limit=len(keys))
+    make_kind(conn, "long", max_running=2)
+    long, _ = start(conn), start(conn)
+    blocked = [enqueue(conn, "long", lock_key=key) for key in keys]
+    enqueue(conn, "long")
+    assert [long] in (found(conn, long) for _ in range(5))
+    assert parked(conn) == blocked
+
+
+@pytest.mark.slow
+def test_many_expired_jobs_hide_no_other(conn):
+    make_kind(conn, "other", expires_after="1 minute")
+    long = start(conn)
+    enqueue_many(conn, "other", 1200)
+    conn.execute("update mdm.aa_job set available_at = now() - interval '1 hour' where job_kind = 'other'")
+    conn.execute("update mdm.aa_job set created_at = available_at where job_kind = 'other'")
+    enqueue(conn, "other")
+    assert [long] in (found(conn, long) for _ in range(4))
 
 
 def test_later_job_of_its_own_tenant_hides_no_other_tenant(conn):

@@ -106,6 +106,24 @@ def test_postponed_suspects_return_to_the_head_of_the_backlog(conn):
     assert ids(claim(conn, limit=6)) == made[:6]
 
 
+def test_long_job_gives_way_to_a_postponed_suspect_only_while_its_worker_runs_no_other(conn):
+    enqueue(conn, make_kind(conn, "long"))
+    long = claim_one(conn, "long")
+    enqueue_many(conn, KIND, 10)
+    conn.execute("update mdm.aa_job set priority = 1 where job_kind = %s", [KIND])
+    crash(conn, 2)
+
+    def gives_way():
+        conn.execute("reset mdm.sweep_at")
+        [row] = call(conn, "find_jobs_to_yield", job_ids=[long["id"]], kinds=[KIND])
+        return row["find_jobs_to_yield"]["job_ids"] == [long["id"]]
+
+    suspect = claim_one(conn)
+    assert not gives_way()
+    finish(conn, suspect)
+    assert gives_way()
+
+
 def test_worker_that_stops_at_an_empty_claim_leaves_no_suspect(conn):
     enqueue_many(conn, KIND, 10)
     crash(conn, 2)
