@@ -31,7 +31,7 @@ from planner.plans import Connection, Open, watching
 ROWS = 50_000
 WAITS = 2_000
 FEW = 100  # rows that a step may throw away: other jobs that run, never those that fill the table
-SWEEP = {WAITING, DONE}  # any claim may sweep, and look whether a survey is due
+SWEEP = {WAITING, DONE}  # any claim or check for giving way may sweep, and a claim looks whether a survey is due
 PLANNED_ANEW = {"get_job", "get_django_task", "v_job_dlq", "v_job_running", "v_job_stale"}  # at each call
 NOT_RUN: LiteralString = """
     select p.proname::text
@@ -96,7 +96,7 @@ def departures(conn: Connection, sessions: Mapping[str, Connection] | None = Non
                 act(session)
             used = {index.removeprefix("bitmap ") for index in watch.indexes}
             # whatever is found is also written, by its primary key
-            allowed = wanted | {PKEY} | (SWEEP if name.startswith("claim") else set())
+            allowed = wanted | {PKEY} | (SWEEP if name.startswith(("claim", "find_jobs_to_yield")) else set())
             allowed |= {CLAIM_TENANT} if TURN in wanted else set()  # depending on where the round starts
             if not wanted <= used <= allowed or watch.removed > FEW or watch.jit:
                 found[name] = f"used {sorted(used)}, not {sorted(wanted)}; {watch.removed} thrown away; jit {watch.jit}"

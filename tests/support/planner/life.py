@@ -422,6 +422,12 @@ def expiring(conn: Connection) -> Iterator[Step]:
     yield "find_jobs_to_yield", {PKEY, CLAIM, KEY}, lambda by: call(by, "find_jobs_to_yield", **asked)
     yield "yield_job", {PKEY}, lambda by: call(by, "yield_job", job_id=long["id"], lease_no=long["lease_no"])
     yield "claim_job, resumed", {CLAIM, PKEY, KEY}, lambda by: claim(by, yielding, limit=2)
+    enqueue(conn, yielding, lock_key="planned long")
+    holding = {**asked, "job_ids": [claim_one(conn, yielding)["id"]]}
+    urgent = enqueue(conn, yielding, lock_key="planned long", priority=1)
+    of_keys = {CLAIM, PKEY, WAITING, LOCK_KEY, KEY_ORDER}
+    yield "find_jobs_to_yield, lock key", of_keys, lambda by: call(by, "find_jobs_to_yield", **holding)
+    conn.execute("delete from mdm.aa_job where id = any (%s)", [[urgent, *holding["job_ids"]]])
     conn.execute("update mdm.aa_job set claimed_by = 'earlier' where status = 'running' and job_kind = %s", [yielding])
     suspected = make_kind(conn, "planned_suspects")
     for _ in range(5):
