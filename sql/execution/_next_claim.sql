@@ -132,11 +132,13 @@ language plpgsql
 as $$
 declare
   c_sample constant int := 16;  -- the first jobs on a key can be of kinds that the worker does not serve
+  c_on_key constant bigint[] := array(
+    select w.id from mdm._waiting_jobs(mdm._key_limit(p_job.tenant_id, p_job.lock_key), c_sample) w);
 begin
-  return array(
-    select w.id
-    from mdm._waiting_jobs(mdm._key_limit(p_job.tenant_id, p_job.lock_key), c_sample) w
-    union all
+  if (select not k.limited and k.shared_limit is null from mdm.aa_job_kind k where k.job_kind = p_job.job_kind) then
+    return c_on_key;
+  end if;
+  return c_on_key || array(
     select n.id
     from mdm._limits_of_kinds(array[p_job.job_kind]) l
     cross join lateral (
