@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 import psycopg
 
-from jobrunner.db.call import explain
+from jobrunner.db.call import explain, first_line
 from jobrunner.db.connect import Target, connect, detect, keeps_session
 from jobrunner.db.connect_failures import DsnError
 from jobrunner.db.dsn import connect_error
@@ -37,6 +37,7 @@ REMEDIES: Final = {
     "42501": "log in as the owner of the database, or as a superuser",
     "25006": "connect to the primary, as a login that may write",
 }
+SESSION_ENDED: Final = (psycopg.errors.AdminShutdown, psycopg.errors.CrashShutdown)
 
 
 @contextmanager
@@ -52,7 +53,7 @@ def open_connection(dsn: Dsn) -> Iterator[Connection]:
         except DsnError as error:  # for a further connection
             raise connect_error(error) from error
         except psycopg.Error as error:
-            raise SchemaError(explain(error, REMEDIES)) from error
+            raise SchemaError(_explain(error)) from error
 
 
 @contextmanager
@@ -160,7 +161,13 @@ def _run_file(conn: Connection, path: str) -> None:
     try:
         conn.execute(text_of(path).encode(), prepare=False)
     except psycopg.Error as error:
-        raise SchemaError(f"sql/{path}: {explain(error, REMEDIES)}") from error
+        raise SchemaError(f"sql/{path}: {_explain(error)}") from error
+
+
+def _explain(error: psycopg.Error) -> str:
+    if isinstance(error, SESSION_ENDED) or (isinstance(error, psycopg.OperationalError) and not error.sqlstate):
+        return f"lost the connection to the database ({first_line(error)}): it is safe to try again"
+    return explain(error, REMEDIES)
 
 
 def _log_warning(notice: psycopg.errors.Diagnostic) -> None:

@@ -16,7 +16,7 @@ from chaos.swarm.cluster import Cluster
 from chaos.swarm.features import REACTION
 from chaos.swarm.history import History
 from factories.jobs import STATES, make_kind, violations
-from jobrunner.errors import ConnectError, StuckError
+from jobrunner.errors import ConnectError, SchemaError, StuckError
 
 OUTAGES: Final = ("end_sessions", "restart", "crash", "kill", "poison")
 # SQLSTATEs. An operator is refused a job that is gone or in the wrong state, or whose replay is not allowed.
@@ -71,10 +71,11 @@ def quiet_logs(history: History) -> Iterator[str]:
         if sqlstate not in explained | HANDLED_BY_RUNNERS and not _is_refused_setting(text):
             yield f"the server logged {sqlstate} {text}"
     for event in history.events:
-        sqlstate = getattr(event.error, "sqlstate", None)
-        if event.error is None or sqlstate in explained or _is_refused_setting(str(event.error)):
+        error = (event.error.__cause__ or event.error) if isinstance(event.error, SchemaError) else event.error
+        sqlstate = getattr(error, "sqlstate", None)
+        if error is None or sqlstate in explained or _is_refused_setting(str(error)):
             continue
-        is_disconnected = sqlstate is None and isinstance(event.error, psycopg.OperationalError | ConnectError)
+        is_disconnected = sqlstate is None and isinstance(error, psycopg.OperationalError | ConnectError)
         if not (has_outage and is_disconnected):
             yield f"{event.do} raised {sqlstate} {event.error!r:.300}"
     yield from _runner_errors(history, has_outage)
