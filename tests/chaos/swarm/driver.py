@@ -21,6 +21,7 @@ from runnerkit import eventually
 THREADS: Final = 5
 # The queue has stalled if it is idle this long with unfinished jobs. Maintenance would come later, and hide the cause.
 STALL_SECONDS: Final = 8
+# A busy queue is out of time if its backlog reaches no new low for this long. Under a limit of one, it drains slowly.
 SETTLE_SECONDS: Final = 240
 # The latest change of a status, and whether a job runs or waits for a time.
 ACTIVITY: Final = """
@@ -139,9 +140,13 @@ class Driver:
 
     def _settle(self) -> None:
         """Wait until every job has ended."""
-        began = last_active = monotonic()
+        last_shrunk = last_active = monotonic()
         last_change = None
+        fewest = inf
         while unfinished := self.cluster.rows("select id from mdm.aa_job where completed_at is null order by id"):
+            if len(unfinished) < fewest:
+                fewest = len(unfinished)
+                last_shrunk = monotonic()
             self.cluster.revive_runners()
             self._unblock()
             [(change, is_busy)] = self.cluster.rows(ACTIVITY)
@@ -150,7 +155,7 @@ class Driver:
                 last_change = change
                 last_active = monotonic()
             has_stalled = monotonic() - last_active > STALL_SECONDS
-            if has_stalled or monotonic() - began > SETTLE_SECONDS:
+            if has_stalled or monotonic() - last_shrunk > SETTLE_SECONDS:
                 reasons = {job.id: self._explain(job.id) for job in unfinished[:12]}
                 self.problems.append(
                     f"{'stalled' if has_stalled else 'out of time'} with {len(unfinished)} jobs: {reasons}"

@@ -111,7 +111,7 @@ class LogLine:
     at: float
     job_id: int
     lease_no: int
-    what: str  # "started", "stepped", "waited", "failing", and at the end "returned" or "raised"
+    what: str  # "started", "stepped", "waited", "failing", "finishing", and at the end "returned" or "raised"
     uid: int = 0
     place: int = 0
     seen: Any = None  # the answer of a step or wait
@@ -120,12 +120,16 @@ class LogLine:
 
 @dataclass(slots=True)
 class Run:
-    """A job's time in its handler. If the process was killed, it ends with the handler's last line."""
+    """A job's time in its handler. If the process was killed, it ends with the handler's last line.
+
+    If the handler finishes the job itself, it ends just before that commit, which frees the job's key and slots.
+    """
 
     claim: Version
     start: float
     end: float
     has_returned: bool = False
+    is_finishing: bool = False
 
 
 class History:
@@ -176,8 +180,10 @@ class History:
                 latest[line.lease_no] = Run(self.claims[line.lease_no], line.at, line.at)
                 runs.append(latest[line.lease_no])
             else:
-                latest[line.lease_no].end = line.at
-                latest[line.lease_no].has_returned = line.what == "returned"
+                run = latest[line.lease_no]
+                run.end = run.end if run.is_finishing else line.at
+                run.is_finishing = run.is_finishing or line.what == "finishing"
+                run.has_returned = line.what == "returned"
         return runs
 
     def lines(self, *whats: str) -> list[LogLine]:

@@ -145,6 +145,7 @@ class Program:
                 conn.execute(INSERT_EFFECT, self._effect())
                 self.ctx.finish(conn, self.result)
                 time.sleep(seconds / 2)
+                self._log("finishing")
 
         await self._blocking(transaction)
         self.has_finished = True
@@ -160,6 +161,7 @@ class Program:
                     if written >= count:
                         if finishes:
                             chunk.finish(self.result)
+                            self._log("finishing")
                         return
                     chunk.connection.execute(INSERT_EFFECT, self._effect(chunk=written))
                 time.sleep(0.2)
