@@ -80,7 +80,8 @@ begin
     claimed_by = null,
     claimed_at = null,
     heartbeat_at = null,
-    claimed_together = null,
+    -- NULL lets the job expire again. But a workflow goes on where it stopped, and an expiry would leave its children.
+    claimed_together = case when mdm._is_workflow(j.id) then j.claimed_together end,
     completed_at = null
   where j.id = p_job.id;
   -- The job is pending by now, which ends the recursion if it is part of a cycle.

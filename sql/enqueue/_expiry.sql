@@ -3,9 +3,9 @@
 -- they lock, and _expire_overdue finds the jobs that no claim reaches. Waits for no job. Writes aa_job and
 -- aa_job_expiry.
 
--- A claim sets claimed_together. A replay clears it, and so does a worker that returns a first lease unused. attempts
--- and lease_no would not do: a recovery can reset both. A batch's callback is due so late that it cannot expire while
--- it waits. Inlined.
+-- A claim sets claimed_together. A replay clears it, except in a workflow, and so does a worker that returns a first
+-- lease unused. attempts and lease_no would not do: a recovery can reset both. A batch's callback is due so late that
+-- it cannot expire while it waits. Inlined.
 create or replace function mdm._deadline(p_job mdm.aa_job, p_expires_after interval, p_first_due_at timestamptz)
 returns timestamptz
 language sql

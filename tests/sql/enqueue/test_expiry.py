@@ -30,7 +30,9 @@ from factories.jobs import (
     violations,
 )
 from factories.limits import parked, release_many
+from factories.waits import open_wait, resolve
 from installed import bind_to_tenant
+from runnerkit import eventually
 
 KIND, OTHER = "perishable", "durable"
 
@@ -237,7 +239,23 @@ def test_job_that_has_started_does_not_expire_until_it_is_replayed(conn, add, in
     release_unstarted(conn, claim_one(conn, KIND))
     assert expire(conn) == 0
     pass_hours(conn, 2)
-    assert (expire(conn), status(conn, job_id)) == (1, "failed")
+    is_workflow = interrupt is wait
+    assert (expire(conn), status(conn, job_id)) == ((0, "pending") if is_workflow else (1, "failed"))
+
+
+@pytest.mark.parametrize("end", ["death", "cancellation"])
+def test_replayed_workflow_does_not_expire_and_leave_its_children(conn, add, end):
+    job_id = add()
+    open_wait(conn, claim_one(conn, KIND), {"job_kind": OTHER}, timeout="1 ms")
+    eventually(lambda: resolve(conn))
+    if end == "death":
+        fail(conn, claim_one(conn, KIND), retryable=False)
+    else:
+        call(conn, "stop_job", job_id=job_id)
+    call(conn, "replay_job", job_id=job_id)
+    conn.execute("update mdm.aa_job set available_at = now() - interval '2 hours' where id = %s", [job_id])
+    assert expire(conn) == 0
+    assert ids(claim(conn, KIND)) == [job_id]
 
 
 def test_expired_job_can_be_replayed(conn, add):
