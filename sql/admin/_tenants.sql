@@ -14,6 +14,20 @@ $$;
 
 comment on function mdm._refuse_other_tenant(uuid) is 'Raises MJ007 if the login is bound to other tenants. Private.';
 
+-- A purge locks jobs in the order of id. But a transaction that holds one job can then wait for an older one, when it
+-- enqueues with that job's idempotency key, as a workflow does for its children. No order rules that deadlock out, so
+-- the purge releases its jobs and starts again.
+create or replace function mdm._most_purge_deadlocks()
+returns int
+language sql
+immutable
+parallel safe
+as $$
+  select 3;
+$$;
+
+comment on function mdm._most_purge_deadlocks() is 'How often a purge starts again after a deadlock. Private.';
+
 -- Every job meets the last condition. It lets the planner combine three partial indexes instead of reading the table.
 create or replace function mdm._lock_tenant_jobs(p_tenant_id uuid, p_after_id bigint)
 returns table (id bigint, status mdm.job_status)
