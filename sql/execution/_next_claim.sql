@@ -1,6 +1,7 @@
 -- Finds out for find_jobs_to_yield which jobs a busy worker's next claim would start. It runs the claim's own code as a
 -- "trial", in a subtransaction that it rolls back. So it knows every limit that a claim knows, but takes no token or
--- turn, and has released its locks before the commit. Another worker's claim can still get those jobs first.
+-- turn, and has released its locks before the commit. Only parking a blocked job locks its limits until then.
+-- Another worker's claim can still get the found jobs first.
 --
 -- A "lane" holds the due jobs of one kind and priority. A due job is "blocked" if its lock key or its tenant's limit
 -- does not let it start. A claim "parks" such a job: it takes the job out of its lane until the key or limit is free.
