@@ -105,6 +105,17 @@ def test_application_keeps_its_own_handler_of_the_hangup(conn, dsn, project):
         eventually(lambda: statuses(conn) == {"done": 2})
 
 
+@pytest.mark.slow
+def test_runner_goes_on_after_a_signal_handler_that_outlasts_its_tick(conn, dsn, project):
+    slow = "import signal\nsignal.signal(signal.SIGHUP, lambda *_: (time.sleep(0.5), pathlib.Path('go').touch()))"
+    Path("holding.py").write_text(HANDLERS + slow)
+    with started(dsn, "--drain") as command:
+        eventually(Path("started").exists)
+        command.signal(HUP)
+        assert command.end() == 0
+    assert statuses(conn) == {"done": 1}
+
+
 def test_embedded_runner_leaves_the_hangup_alone(conn, dsn):
     jobs = Jobs()
 
