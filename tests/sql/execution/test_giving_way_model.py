@@ -17,7 +17,7 @@ LIMITS = [
 KEY_RULES = [{}, {}, {}, {"strict_order": True}, {"max_running_per_lock_key": 2}]
 TURNS = 12  # fair kinds are dealt their places at random
 # The quick seeds have the rare states: the other job is parked, or the one that goes first has no token.
-QUICK_SEEDS = (0, 15, 51, 74, 129, 154, 159, 270, 271, 332, 400, 441, 490, 582)
+QUICK_SEEDS = (0, 15, 51, 74, 96, 129, 154, 159, 270, 271, 332, 400, 441, 490, 582)
 SEEDS = [
     pytest.param(seed, marks=() if seed in QUICK_SEEDS or seed < 30 else pytest.mark.release) for seed in range(600)
 ]
@@ -57,8 +57,6 @@ def make_state(conn, draw):
 
 def right_answers(conn, long, kinds):
     """Let the long job give way, once or for several turns, and see which job gets the worker. Changes nothing."""
-    if not value(conn, "select mdm._may_give_way(j) from mdm.aa_job j where id = %s", long["id"]):
-        return {False}
     has_rate = value(conn, "select exists (select from mdm._rates_of_job(%s))", long["id"])
     with conn.transaction(force_rollback=True):
         for _ in range(TURNS):
@@ -92,5 +90,7 @@ def test_answer_is_what_a_real_yield_and_claim_show(conn, connect, seed):
     with chunk.transaction():
         call(chunk, "check_lease", job_id=long["id"], lease_no=long["lease_no"])
         [row] = call(conn, "find_jobs_to_yield", job_ids=[long["id"]], kinds=kinds)
-    assert bool(row["find_jobs_to_yield"]["job_ids"]) in expected
+    # Asked afterwards, because a follower that the check has parked behind a lock key can no longer overtake the job.
+    may_give_way = value(conn, "select mdm._may_give_way(j) from mdm.aa_job j where id = %s", long["id"])
+    assert bool(row["find_jobs_to_yield"]["job_ids"]) in (expected if may_give_way else {False})
     assert tokens_and_turns(conn) == before
