@@ -27,6 +27,7 @@ RELEASED = (
     "ef2b805b",
     "8135685f",
     "9ab43d71",
+    "892d28ca",
 )
 # Schema version 1: the next release extended some of its functions, and its runners refuse later schemas.
 FIRST = RELEASED[0]
