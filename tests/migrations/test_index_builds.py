@@ -1,9 +1,11 @@
-"""An upgrade says beforehand that it will stop the queue to build an index."""
+"""An upgrade says beforehand that it will stop the queue to build an index, and never stops a platform's writers."""
 
 import re
 import subprocess
 import sys
 
+from factories.entities import make_type
+from factories.jobs import make_tenant, value
 from jobrunner import schema
 from servers.cluster import ROOT
 
@@ -52,3 +54,37 @@ def test_every_later_index_on_a_table_that_grows_with_the_jobs_is_announced():
         text = path.read_text(encoding="utf-8")
         for index, table in built.findall(text):
             assert f"create table mdm.{table} " in text or f"('{path.stem}', '{table}', '{index}'" in announced
+
+
+def test_optional_index_is_built_only_on_a_small_and_idle_stand_in(fresh_dsn, connect):
+    conn, writer = connect(dsn=fresh_dsn), connect(dsn=fresh_dsn)
+    drop = "drop index mdm.ix_ddm_entity_tenant_type"
+    exists = "select to_regclass('mdm.ix_ddm_entity_tenant_type') is not null"
+    conn.execute(drop)
+    with writer.transaction():
+        writer.execute("delete from mdm.ddm_entity")
+        beside_writer = migrate(fresh_dsn)
+    assert beside_writer.returncode == 0
+    assert "create index concurrently ix_ddm_entity_tenant_type" in beside_writer.stderr
+    assert not value(conn, exists)
+
+    assert "lacks an index" not in migrate(fresh_dsn).stderr
+    assert value(conn, exists)
+
+    conn.execute(drop)
+    conn.execute(
+        """insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes)
+           select %s, %s, g::text, jsonb_build_object('note', repeat('x', 1000)) from generate_series(1, 1500) g""",
+        (make_tenant(conn), make_type(conn)),
+    )
+    [statement] = re.findall(r"create index concurrently ix_ddm_entity_tenant_type [^)]*\)", migrate(fresh_dsn).stderr)
+    assert not value(conn, exists)
+
+    conn.execute(statement.replace("ix_ddm_entity_tenant_type", "their_own_name"))
+    assert "lacks an index" not in migrate(fresh_dsn).stderr
+
+
+def test_no_later_migration_of_the_kinds_builds_an_index():
+    _, *later = sorted((ROOT / "sql" / "kinds" / "migrations").glob("*.sql"))
+    on_platform = re.compile(r"create (unique )?index \w+\s+on mdm\.(?!aa_job)")
+    assert [path.name for path in later if on_platform.search(path.read_text(encoding="utf-8"))] == []

@@ -1,2 +1,3 @@
 -- Runs after the engine's cleanup.
 \ir compat/drop_obsolete.sql
+\ir indexes.sql

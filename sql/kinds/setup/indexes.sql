@@ -1,0 +1,50 @@
+-- The indexes that keep the built-in kinds fast on the platform's tables. Every kind works without them. Building an
+-- index blocks the application's writes, so only a small, idle stand-in gets one here. For any other table, the
+-- installer prints the statement that builds it concurrently.
+do $$
+declare
+  c_small_bytes constant bigint := 1024 * 1024;  -- indexed within a few hundredths of a second
+  v_index record;
+begin
+  for v_index in
+    select w.name, w.definition, w.drawback, c.oid::regclass as table_id, c.reltype, c.relkind, c.relname, c.relowner
+    -- Write each definition as pg_get_indexdef prints it, so that the same index is recognized under another name.
+    from (values
+      ('ddm_entity', 'ix_ddm_entity_tenant_type', 'btree (tenant_id, entity_type_id, id)',
+        'each chunk of a reindex reads all entities of its tenant and type')
+    ) w (table_name, name, definition, drawback)
+    join pg_catalog.pg_class c on c.oid = to_regclass('mdm.' || w.table_name)
+    where c.relkind in ('r', 'p')
+      and not exists (
+        select
+        from pg_catalog.pg_index i
+        where i.indrelid = c.oid
+          and i.indisvalid
+          and substring(pg_get_indexdef(i.indexrelid) from ' USING (.*)') = w.definition)
+  loop
+    if to_regclass('mdm.' || v_index.name) is null and pg_relation_size(v_index.table_id) <= c_small_bytes then
+      begin
+        call pg_temp.if_stand_in(v_index.reltype, format(
+          'call pg_temp.lock_table(%1$L, ''share''); create index %2$I on %1$s using %3$s',
+          v_index.table_id, v_index.name, v_index.definition));
+        continue when to_regclass('mdm.' || v_index.name) is not null;
+      exception
+        when lock_not_available or deadlock_detected then null;
+      end;
+    end if;
+    raise warning 'mdm.% lacks an index, without which %', v_index.relname, v_index.drawback
+      using hint = concat(
+        format('As %s, ', v_index.relowner::regrole),
+        case v_index.relkind
+          when 'p' then 'build it concurrently on each partition, and then run: '
+          else 'run this, which blocks no writes: '
+        end,
+        -- An interrupted build has left an invalid index.
+        (select format('drop index concurrently mdm.%I; ', v_index.name)
+          from pg_catalog.pg_index i
+          where i.indexrelid = to_regclass('mdm.' || v_index.name) and v_index.relkind = 'r' and not i.indisvalid),
+        format('create index %s%I on mdm.%I using %s',
+          case v_index.relkind when 'r' then 'concurrently ' end, v_index.name, v_index.relname, v_index.definition));
+  end loop;
+end
+$$;
