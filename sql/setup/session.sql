@@ -146,9 +146,10 @@ begin
       on a.attrelid = to_regclass('mdm.' || t.name) and a.attname = n.name and not a.attisdropped
     left join pg_catalog.pg_type h on h.oid = a.atttypid
     left join pg_catalog.pg_type b on b.oid = coalesce(nullif(h.typbasetype, 0), h.oid)
-    left join pg_catalog.pg_type w on w.oid = to_regtype(n.type)
+    left join pg_catalog.pg_type w on w.oid = to_regtype(split_part(n.type, '|', 1))
     where to_regclass('mdm.' || t.name) is not null
       -- Types of one category are interchangeable, such as int and bigint. An enum, uuid or jsonb must match exactly.
+      and not coalesce(n.type like '%|enum' and b.typtype = 'e', false)
       and not coalesce(b.oid = w.oid or (b.typcategory = w.typcategory and b.typcategory not in ('E', 'U')), false)
   ) w (problem);
   if v_wrong is not null then

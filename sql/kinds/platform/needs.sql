@@ -7,7 +7,7 @@ begin
       "update": ["gin_index_status mdm.index_status"]},
     "ddm_entity_type_attribute": {
       "select": ["entity_type_id uuid", "attribute_key text", "searchable boolean", "sortable boolean",
-        "data_type text", "required boolean", "reference_type_id uuid"],
+        "data_type text|enum", "required boolean", "reference_type_id uuid"],
       "update": ["index_status mdm.index_status", "index_error text"]},
     "ddm_attachment": {
       "select": ["id uuid", "tenant_id uuid", "storage_key text", "size_bytes bigint"],
