@@ -160,7 +160,7 @@ begin
       where o.id = j.id) as payload)
   insert into mdm.aa_audit_log (
     occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-  select clock_timestamp(), 'job_stop', c_actor, session_user, s.tenant_id, 'job', s.id::text,
+  select clock_timestamp(), 'job_stop', (select mdm._audited(c_actor)), session_user, s.tenant_id, 'job', s.id::text,
     mdm._with_person(jsonb_strip_nulls(s.payload))
   from stopped s;
 

@@ -102,8 +102,8 @@ declare
 begin
   insert into mdm.aa_audit_log (
     occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-  select clock_timestamp(), 'job_discard', mdm._actor(p_actor_principal_id), session_user, g.tenant_id, 'job',
-    g.id::text,
+  select clock_timestamp(), 'job_discard', (select mdm._audited(mdm._actor(p_actor_principal_id))), session_user,
+    g.tenant_id, 'job', g.id::text,
     jsonb_strip_nulls(jsonb_build_object(
       'job_kind', g.job_kind,
       'status', g.status,

@@ -9,6 +9,7 @@ declare
   c_name constant text := coalesce(p_name, '');
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows(p_update => '{aa_tenant}');
   perform mdm._refuse_other_tenant(p_tenant_id);
   if not mdm._is_stand_in('aa_tenant') then
     perform mdm._raise('MJ007', 'mdm.aa_tenant belongs to the platform', null, 'Rename the tenant in the platform.');

@@ -23,6 +23,7 @@ declare
   v_new jsonb;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows(p_update => '{aa_tenant}');
   if v_rps not between 0 and 1000000 or v_burst not between 1 and 1000000 then
     perform mdm._raise('MJ005', format('invalid rate limit: %s jobs/s with a burst of %s', v_rps, v_burst), null,
       'p_rps must be between 0 and 1000000, and p_burst between 1 and 1000000.');

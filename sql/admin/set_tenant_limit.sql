@@ -22,6 +22,7 @@ declare
   v_limit jsonb;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows(p_update => '{aa_tenant}');
   perform mdm._refuse_bound_login();
   select string_agg(format('%s = %s', s.key, s.value), ', ' order by s.key)
   into v_bad

@@ -19,6 +19,24 @@ $$;
 comment on function mdm._actor(uuid) is
   'Returns the principal to record in an audit row. Private.';
 
+-- PostgreSQL itself refuses a row that no policy admits, but does not say which policy to add. Each insert into the
+-- audit log passes its actor through this inlined function, so that only a call that writes a row is checked. An insert
+-- of many rows does so in a subquery, which runs once.
+create or replace function mdm._audited(p_actor_id uuid)
+returns uuid
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when not mdm._may_hide_rows('mdm.aa_audit_log') or mdm.require_visible_rows(p_insert => '{aa_audit_log}')
+      then p_actor_id
+  end;
+$$;
+
+comment on function mdm._audited(uuid) is
+  'Returns p_actor_id, or raises MJ007 if row-level security may refuse a new audit row. Private.';
+
 -- An application that acts for many people under one login names the person in the setting mdm.on_behalf_of. Any
 -- session can set it, so it is only recorded beside the login and the actor, and never replaces them.
 create or replace function mdm._with_person(p_payload jsonb)

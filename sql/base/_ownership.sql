@@ -55,7 +55,8 @@ $$;
 comment on function mdm._is_stand_in(text) is
   'Returns whether a table in schema mdm is our stand-in, rather than the platform''s own. Private.';
 
--- A table is isolated by tenant if it has a policy named TABLE_tenant.
+-- A table is isolated by tenant if it has a policy named TABLE_tenant. Without roles, the platform's tables may have
+-- our owner and such a policy too, and whether that is forced is not for us to change.
 create or replace function mdm._tenant_tables()
 returns setof regclass
 language sql
@@ -68,6 +69,7 @@ as $$
   join pg_class c on c.oid = p.polrelid
   where c.relnamespace = 'mdm'::regnamespace
     and c.relowner = mdm._owner()
+    and starts_with(c.relname, 'aa_job')
     and p.polname = c.relname || '_tenant'
   order by c.relname;
 $$;

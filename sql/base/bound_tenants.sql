@@ -13,15 +13,18 @@ declare
   v_gap record;
 begin
   -- A fast path: every claim calls this, and most installations bind no login.
-  if not exists (select from mdm.aa_principal_tenant) then
-    return null;
+  if exists (select from mdm.aa_principal_tenant) then
+    v_tenant_ids := nullif(array(
+      select pt.tenant_id
+      from mdm.aa_principal_tenant pt
+      where pt.principal_id = any (coalesce(
+        nullif(array(select p.id from mdm.aa_principal p where p.role_name = session_user), '{}'),
+        array(select p.id from mdm.aa_principal p where p.name = 'unknown')))), '{}');
   end if;
-  v_tenant_ids := nullif(array(
-    select pt.tenant_id
-    from mdm.aa_principal_tenant pt
-    where pt.principal_id = any (coalesce(
-      nullif(array(select p.id from mdm.aa_principal p where p.role_name = session_user), '{}'),
-      array(select p.id from mdm.aa_principal p where p.name = 'unknown')))), '{}');
+  -- After the queries, whose locks keep the policies as they were. A hidden binding would lift the restriction.
+  if mdm._may_hide_bindings() then
+    perform mdm.require_visible_rows('{aa_principal, aa_principal_tenant}');
+  end if;
   if v_tenant_ids is not null then
     v_gap := mdm._row_security_gap();
     if v_gap.o_cause is not null then

@@ -17,6 +17,7 @@ begin
   if mdm._tenant_or_nil(p_tenant_id) = mdm._tenant_or_nil(null) then
     perform mdm._raise('MJ005', format('%L cannot be the ID of a tenant', p_tenant_id), null, 'Pass any other UUID.');
   end if;
+  perform mdm.require_visible_rows('{aa_tenant}', p_insert => '{aa_tenant}');
   insert into mdm.aa_tenant (id, name)
   values (p_tenant_id, coalesce(p_name, ''))
   on conflict (id) do nothing;

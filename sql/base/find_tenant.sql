@@ -17,6 +17,7 @@ declare
     limit 3);
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows('{aa_tenant}');
   -- An id wins, because customers may choose their own names.
   if cardinality(v_ids) > 1 and v_ids[1]::text <> lower(p_tenant) then
     perform mdm._raise('MJ005', format('several tenants are named %L', p_tenant), null,

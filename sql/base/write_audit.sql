@@ -12,8 +12,8 @@ as $$
 begin
   insert into mdm.aa_audit_log (
     occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-  values (clock_timestamp(), p_action, mdm._actor(p_actor_principal_id), session_user, p_tenant_id, p_object_type,
-    p_object_id, mdm._with_person(jsonb_strip_nulls(p_payload)));
+  values (clock_timestamp(), p_action, mdm._audited(mdm._actor(p_actor_principal_id)), session_user, p_tenant_id,
+    p_object_type, p_object_id, mdm._with_person(jsonb_strip_nulls(p_payload)));
 end
 $$;
 

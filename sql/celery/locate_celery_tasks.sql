@@ -15,6 +15,7 @@ declare
   v_bound uuid[] := mdm.bound_tenants();
   v_pending int := 0;
 begin
+  perform mdm.require_visible_rows('{aa_tenant}');
   if cardinality(v_bound) is distinct from 1 and exists (select from mdm.aa_tenant) then
     v_pending := c_max_pending;
   end if;

@@ -173,8 +173,8 @@ begin
   audit as (
     insert into mdm.aa_audit_log (
       occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-    select clock_timestamp(), case p_cause when 'expired' then 'job_stop' else 'job_dlq' end::mdm.audit_action, c_actor,
-      session_user, d.tenant_id, 'job', d.id::text,
+    select clock_timestamp(), case p_cause when 'expired' then 'job_stop' else 'job_dlq' end::mdm.audit_action,
+      (select mdm._audited(c_actor)), session_user, d.tenant_id, 'job', d.id::text,
       jsonb_build_object('job_kind', d.job_kind, 'last_error', d.last_error) || case p_cause
         when 'expired' then '{"status": "pending", "reason": "expired"}'
         else jsonb_build_object('attempts', d.attempts)

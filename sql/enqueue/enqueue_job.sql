@@ -51,7 +51,7 @@ begin
   from mdm.aa_job_kind k
   where k.job_kind = p_job_kind;
 
-  if v_kind.tenant_allowed is not null then
+  if v_kind.tenant_allowed is not null or mdm._may_hide_bindings() then
     perform mdm.require_isolation();
   end if;
   v_problem := mdm._job_problem(v_kind.enabled, v_kind.tenant_required, v_kind.tenant_allowed is not false,
@@ -80,7 +80,7 @@ begin
     audit as (
       insert into mdm.aa_audit_log (
         occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-      select v_now, 'job_enqueued', v_kind.actor, session_user, p_tenant_id, 'job', j.id::text,
+      select v_now, 'job_enqueued', mdm._audited(v_kind.actor), session_user, p_tenant_id, 'job', j.id::text,
         jsonb_build_object('job_kind', p_job_kind)
       from job j
       where v_kind.audit_level = 'full')

@@ -9,6 +9,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 begin
+  perform mdm.require_visible_rows('{aa_tenant}');
   if mdm.bound_tenants() is not null and current_user <> 'mdm_owner' then
     perform mdm._refuse_copy_without_owners();
   end if;

@@ -34,8 +34,8 @@ begin
   audit as (
     insert into mdm.aa_audit_log (
       occurred_at, action, actor_principal_id, session_role, tenant_id, object_type, object_id, payload)
-    select d.completed_at, 'job_done', mdm._actor(p_actor_principal_id), session_user, d.tenant_id, 'job',
-      d.id::text, jsonb_build_object('job_kind', d.job_kind)
+    select d.completed_at, 'job_done', mdm._audited(mdm._actor(p_actor_principal_id)), session_user, d.tenant_id,
+      'job', d.id::text, jsonb_build_object('job_kind', d.job_kind)
     from done d
     join mdm.aa_job_kind k on k.job_kind = d.job_kind
     where k.audit_level = 'full')

@@ -9,6 +9,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
   select mdm.require_isolation();
+  select mdm.require_visible_rows('{aa_tenant}');
   select t.id, l.job_kind,
     -- Rounded, because a number too small for a double would raise an error, and no tenant's rate would be returned.
     case when c.problem is null then round((l.setting ->> 'rps')::numeric, 9)::double precision end,

@@ -12,7 +12,7 @@ begin
     'select w.name, w.tenant_id, w.amount, w.value, w.warning from %s() w where $1 is null or w.tenant_id = any ($1)',
     p_function) using v_bound;
 exception
-  when syntax_error_or_access_rule_violation or data_exception or plpgsql_error then
+  when syntax_error_or_access_rule_violation or data_exception or plpgsql_error or sqlstate 'MJ007' then
     return query
       select 'broken_check', null::uuid, 1::bigint, sqlerrm, format('A health check failed. Repair %s().', p_function)
       where v_bound is null;

@@ -99,6 +99,7 @@ begin
   if v_since = 'infinity' then
     return;
   end if;
+  perform mdm.require_visible_rows('{aa_audit_log}');
   return query
     with entry as materialized (
       select a.object_type, a.object_id, a.action, a.occurred_at
@@ -190,6 +191,7 @@ begin
     return;
   end if;
 
+  perform mdm.require_visible_rows('{aa_audit_log}');
   o_entry := coalesce((select max(a.id) from mdm.aa_audit_log a), 0) - p_entries + 1;
   o_since := greatest(
     p_since,

@@ -21,6 +21,7 @@ as $$
 declare
   v_after bigint := coalesce(p_after::bigint, 0);
 begin
+  perform mdm.require_visible_rows(p_delete => '{aa_audit_log}');
   with batch as materialized (
     select a.id, a.occurred_at,
       case when a.object_type = 'job' and a.object_id ~ '^[0-9]{1,18}$' then a.object_id::bigint end as job_id

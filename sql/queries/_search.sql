@@ -267,6 +267,7 @@ begin
       limit p_rows);
   elsif v_key is not null then
     -- The key's index begins with the tenant and the kind, so probe it for each pair.
+    perform mdm.require_visible_rows('{aa_tenant}') where v_tenant_id is null;
     return array(
       select f.id
       from (

@@ -27,6 +27,7 @@ declare
   v_to timestamptz;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows('{aa_audit_log}');
   select least(j.created_at, j.completed_at) - c_margin,
     case when j.completed_at is null then 'infinity' else greatest(j.created_at, j.completed_at) + c_margin end
   into v_from, v_to

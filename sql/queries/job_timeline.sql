@@ -28,6 +28,7 @@ declare
   v_partial boolean := false;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows('{aa_audit_log}');
   select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
   if not found then
     return;

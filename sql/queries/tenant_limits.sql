@@ -8,6 +8,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
   select mdm.require_isolation();
+  select mdm.require_visible_rows('{aa_tenant}');
   with named (job_kind, tenant_max_running) as (
     select k.job_kind, k.tenant_max_running from mdm.aa_job_kind k
     union all

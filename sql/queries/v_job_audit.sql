@@ -20,6 +20,7 @@ left join mdm.aa_principal p on p.id = a.actor_principal_id
 where a.action::text in ('job_enqueued', 'job_done', 'job_dlq', 'job_replay', 'job_discard', 'job_stop',
     'job_kind_changed', 'job_schedule_changed')
   and mdm.require_isolation()
+  and mdm.require_visible_rows('{aa_audit_log}')
   and (bound.tenant_ids is null or a.tenant_id = any (bound.tenant_ids));
 
 comment on view mdm.v_job_audit is

@@ -10,6 +10,7 @@ with bound as materialized (
 select t.id::uuid as tenant_id, t.name::text as tenant_name
 from mdm.aa_tenant t
 where mdm.require_isolation()
+  and mdm.require_visible_rows('{aa_tenant}')
   and (not exists (select from bound) or t.id in (select b.tenant_id from bound b));
 
 comment on view mdm.v_job_tenant is

@@ -47,6 +47,7 @@ begin
       format('%s may not send signals for %s', session_user, coalesce('tenant ' || v_tenant_id, 'the platform')), null,
       'Pass one of its tenants as p_tenant_id, or use another login.');
   elsif v_tenant_id is not null and not exists (select from mdm.aa_tenant t where t.id = v_tenant_id) then
+    perform mdm.require_visible_rows('{aa_tenant}');
     perform mdm._raise('MJ005', format('unknown tenant %s', v_tenant_id), null, 'Pass the tenant of the waiting job.');
   end if;
   v_expires_at := mdm._time_after(coalesce(v_options.keep, '30 days'), 'p_keep');

@@ -43,12 +43,12 @@ RULES: dict[str, LiteralString] = {
         from pg_proc f
         where f.pronamespace = 'mdm'::regnamespace and f.prosecdef
           and not coalesce(f.proconfig, '{}') @> array['search_path=pg_catalog, pg_temp']""",
-    "nothing is executable by PUBLIC but job_schema_version and require_isolation": """
+    "nothing is executable by PUBLIC but job_schema_version and the checks that views call": """
         select f.oid::regprocedure::text
         from pg_proc f
         cross join lateral aclexplode(coalesce(f.proacl, acldefault('f', f.proowner))) a
         where f.pronamespace = 'mdm'::regnamespace and a.grantee = 0
-          and f.proname not in ('job_schema_version', 'require_isolation')""",
+          and f.proname not in ('job_schema_version', 'require_isolation', 'require_visible_rows')""",
     # These grant nothing: _redact is pure and a view calls it with the privileges of its reader; the others are
     # called by schedule_cleanup, which is an invoker, with the privileges of its caller.
     "private functions are granted to nobody": """

@@ -166,6 +166,7 @@ CASES = {
         "MJ007": (BIND, "'{other}'"),
     },
     "bound_tenants": {"MJ007": (f"{BIND}; alter role mdm_owner bypassrls", "")},
+    "require_visible_rows": {"MJ007": ("alter table mdm.aa_tenant enable row level security", "array['aa_tenant']")},
     "require_isolation": {"MJ007": (f"{BIND}; alter role mdm_owner bypassrls", "")},
     "force_row_security": {"MJ007": ("alter role mdm_owner bypassrls", "")},
     # Schedules

@@ -29,7 +29,7 @@ GIVEN = {
     **{name: ['{"all": true}'] for name in ("discard_jobs", "retry_jobs", "stop_jobs")},
 }
 # They run with the owner's privileges, but return nothing that is stored.
-HARMLESS = {"next_time", "isolation_problems"}
+HARMLESS = {"next_time", "isolation_problems", "require_visible_rows"}
 
 
 def callable_by(conn):

@@ -71,6 +71,7 @@ declare
   v_log mdm.aa_email_log;
 begin
   perform mdm._claimed_job(p_job_id, p_lease_no, '{email_send}');
+  perform mdm.require_visible_rows(p_update => '{aa_email_log}');
   if p_outcome is null or p_outcome not in ('sent', 'failed', 'refused') then
     perform mdm._refuse('MJ005', format('invalid email outcome %s', coalesce(quote_literal(p_outcome), 'NULL')), null,
       'Use sent, failed (will be retried) or refused (permanent).');

@@ -16,6 +16,7 @@ as $$
 declare
   v_after bigint := coalesce(p_after::bigint, 0);
 begin
+  perform mdm.require_visible_rows(p_delete => '{aa_email_log}');
   with batch as materialized (
     select l.id, l.created_at
     from mdm.aa_email_log l

@@ -19,6 +19,8 @@ declare
   v_log mdm.aa_email_log;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows('{aa_email_suppression}', p_insert => '{aa_email_log, aa_audit_log}',
+    p_update => '{aa_email_log}');
   select l.*
   into v_log
   from mdm.aa_email_log l

@@ -23,6 +23,7 @@ declare
   v_count int;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows(p_update => '{aa_email_log}');
   if p_job_ids is null then
     v_ids := array(select l.id from mdm.aa_email_log l where l.id = any (v_ids) for no key update skip locked);
   end if;

@@ -11,6 +11,7 @@ declare
   v_job mdm.aa_job := mdm._claimed_job(p_job_id, p_lease_no, '{bulk_import}');
   v_import mdm.aa_import;
 begin
+  perform mdm.require_visible_rows(p_update => '{aa_import}');
   select i.*
   into v_import
   from mdm.aa_import i
@@ -42,6 +43,7 @@ as $$
 declare
   v_import mdm.aa_import;
 begin
+  perform mdm.require_visible_rows(p_update => '{aa_import}');
   select i.*
   into v_import
   from mdm.aa_import i
@@ -211,6 +213,8 @@ declare
   v_import mdm.aa_import;
   v_until int;
 begin
+  perform mdm.require_visible_rows('{ddm_entity_type_attribute}', p_insert => '{ddm_entity}',
+    p_update => '{ddm_entity, aa_import_row}');
   v_import := mdm._lock_upload(p_import_id);
   perform mdm._start_import(v_import);
   v_import.last_row_no := 0;

@@ -19,6 +19,7 @@ declare
   v_import_id uuid;
   v_count int;
 begin
+  perform mdm.require_visible_rows(p_update => '{aa_import}', p_delete => '{aa_import_row}');
   o_deleted := 0;
   -- The lock keeps an import from being submitted again meanwhile.
   for v_import_id in

@@ -9,6 +9,7 @@ set jit = off
 as $$
   select mdm.require_isolation();
   select mdm._require_import_access();
+  select mdm.require_visible_rows('{aa_import, aa_import_row}');
 
   -- Empty if the login is bound to other tenants.
   with visible as materialized (

@@ -9,6 +9,7 @@ declare
   v_import mdm.aa_import;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows('{ddm_entity_type_attribute}');
   v_import := mdm._lock_import(p_job_id, p_lease_no);
   return query select e.import_id, e.retry_after from mdm._earlier_import(v_import) e;
 end

@@ -26,6 +26,8 @@ declare
   v_rows int;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows('{ddm_entity_type_attribute}', p_insert => '{ddm_entity}',
+    p_update => '{ddm_entity, aa_import_row}');
   perform mdm._check_row_limit(p_limit);
   v_import := mdm._lock_import(p_job_id, p_lease_no);
   rows_imported := 0;

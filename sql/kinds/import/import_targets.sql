@@ -7,6 +7,7 @@ set search_path = pg_catalog, pg_temp
 as $$
   select mdm.require_isolation();
   select mdm._require_import_access();
+  select mdm.require_visible_rows('{aa_tenant, ddm_entity_type}');
 
   select
     array(

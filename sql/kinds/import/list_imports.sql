@@ -14,6 +14,7 @@ set jit = off
 as $$
   select mdm.require_isolation();
   select mdm._require_import_access();
+  select mdm.require_visible_rows('{aa_import, aa_tenant, ddm_entity_type, ddm_entity_type_attribute}');
 
   select n.id, coalesce(nullif(t.name, ''), t.id::text), y.type_key, to_jsonb(i) ->> 'file_name', i.status::text,
     n.submitted_at, s.job_id,

@@ -28,6 +28,7 @@ declare
   v_count int;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows(p_update => '{aa_import}');
   if p_job_ids is null then
     v_ids := array(select i.id from mdm.aa_import i where i.id = any (v_ids) for no key update skip locked);
   end if;

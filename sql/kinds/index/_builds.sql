@@ -38,6 +38,8 @@ begin
       case job_kind when 'index_sync' then 'Pass {"entity_type_id": "<uuid>", "attribute_key": "<key>"}.'
         else 'Pass {"type_key": "<key>"}.' end);
   end if;
+  perform mdm.require_visible_rows(p_update =>
+    array[case job_kind when 'index_sync' then 'ddm_entity_type_attribute' else 'ddm_entity_type' end]);
   if job_kind = 'index_sync' then
     select i.index_name, i.definition into index_name, definition from mdm._attribute_index(entity_type_id, key) i;
   else

@@ -16,6 +16,7 @@ begin
   if p_job_ids is not null or mdm.bound_tenants() is not null then
     return 0;
   end if;
+  perform mdm.require_visible_rows(p_update => '{ddm_entity_type, ddm_entity_type_attribute}');
 
   update mdm.ddm_entity_type_attribute a
   set index_status = 'failed',

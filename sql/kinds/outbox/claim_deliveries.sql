@@ -29,6 +29,8 @@ begin
       format('p_limit: %s, p_per_endpoint: %s', p_limit, p_per_endpoint), 'Use 1 to 1,000, or NULL for the default.');
   end if;
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
+  perform mdm.require_visible_rows(p_insert => '{aa_webhook_delivery}',
+    p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   -- Serialize claims. That keeps each endpoint's count accurate, and an empty result then means that other jobs hold
   -- whatever is due.
   perform from mdm.aa_job_kind k where k.job_kind = 'outbox_dispatch' for no key update;

@@ -10,6 +10,8 @@ declare
   v_deleted int;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows('{aa_webhook_delivery}', p_update => '{aa_outbox_event}',
+    p_delete => '{aa_outbox_event}');
   perform mdm._check_row_limit(p_limit);
   delete from mdm.aa_outbox_event e
   -- An array, because a plan that ran the subquery twice would lock and delete more than the limit.

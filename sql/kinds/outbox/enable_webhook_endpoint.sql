@@ -14,6 +14,7 @@ declare
   v_tenant_id uuid;
   v_was_held_back boolean;
 begin
+  perform mdm.require_visible_rows(p_update => '{aa_webhook_delivery, aa_webhook_endpoint}');
   select w.tenant_id, not w.enabled or w.failures > 0 or (w.paused_until > c_now) is true
   into v_tenant_id, v_was_held_back
   from mdm.aa_webhook_endpoint w

@@ -12,6 +12,7 @@ declare
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
+  perform mdm.require_visible_rows('{aa_webhook_delivery, aa_webhook_endpoint}');
   select min(greatest(d.available_at, w.paused_until))
   into v_due
   from mdm.aa_webhook_endpoint w

@@ -19,6 +19,7 @@ declare
   v_events bigint[];
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
+  perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   perform mdm._check_row_limit(p_limit);
   perform mdm._delete_gone_marks();
   with stalled as materialized (

@@ -19,6 +19,7 @@ declare
   c_long_pause constant interval := interval '5 minutes';
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
+  perform mdm.require_visible_rows('{aa_webhook_delivery, aa_webhook_endpoint}');
   return query
   select w.id, w.tenant_id, t.name::text, mdm.visible_url(w.url),
     case

@@ -19,6 +19,7 @@ declare
 begin
   perform mdm.require_isolation();
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
+  perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   if jsonb_typeof(p_results) is distinct from 'array' then
     perform mdm._refuse('MJ005', 'p_results must be a JSON array', null,
       'Pass [{"event_id": 1, "endpoint_id": "...", "status": 200, "error": null}]; '

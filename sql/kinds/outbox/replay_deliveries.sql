@@ -16,6 +16,7 @@ declare
   v_tenant_id uuid;
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
+  perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   perform mdm._check_row_limit(p_limit);
   select w.tenant_id
   into v_tenant_id

@@ -7,6 +7,7 @@ from mdm.aa_webhook_delivery d
 join mdm.aa_outbox_event o on o.id = d.event_id
 join mdm.aa_webhook_endpoint w on w.id = d.endpoint_id
 where mdm.require_isolation()
+  and mdm.require_visible_rows('{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}')
   and d.status = 'dlq'
   and coalesce(
     w.tenant_id = any ((select nullif(array(

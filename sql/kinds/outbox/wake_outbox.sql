@@ -12,6 +12,7 @@ declare
   v_before timestamptz := clock_timestamp() - interval '30 seconds';
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
+  perform mdm.require_visible_rows('{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   if not mdm._is_enabled('outbox_dispatch') then
     return 0;
   end if;

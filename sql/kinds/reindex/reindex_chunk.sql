@@ -21,6 +21,7 @@ declare
   v_last int;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows('{ddm_entity_type, ddm_entity_type_attribute}', p_update => '{ddm_entity}');
   perform mdm._check_row_limit(p_limit);
   v_job := mdm._claimed_job(p_job_id, p_lease_no, '{reindex}');
   -- Marks this transaction as a reindex for mdm._entity_writers. If the lock is unavailable, other reindexes just wait

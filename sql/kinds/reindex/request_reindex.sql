@@ -16,6 +16,7 @@ declare
   v_job_id bigint;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows('{ddm_entity_type}');
   v_job_id := mdm.enqueue_job(
     p_job_kind => 'reindex',
     p_payload => v_payload,

@@ -23,6 +23,7 @@ cross join lateral (
     and (t.id is null or e.entity_type_id = t.id)
 ) r
 where mdm.require_isolation()
+  and mdm.require_visible_rows('{ddm_entity, ddm_entity_type}')
   and s.name = 'reindex'
   and j.status <> 'done'
 order by p.started_at, j.id;

@@ -13,6 +13,7 @@ as $$
 declare
   v_job mdm.aa_job := mdm._claimed_job(p_job_id, p_lease_no, '{virus_scan}');
 begin
+  perform mdm.require_visible_rows(p_update => '{ddm_attachment}');
   attachment_id := mdm._uuid_of(v_job.payload ->> 'attachment_id');
   if attachment_id is null then
     perform mdm._refuse('MJ005', 'the payload of virus_scan names no attachment',

@@ -29,6 +29,7 @@ declare
   v_count int;
 begin
   perform mdm.require_isolation();
+  perform mdm.require_visible_rows(p_update => '{ddm_attachment}');
   if p_job_ids is null then
     v_ids := array(select a.id from mdm.ddm_attachment a where a.id = any (v_ids) for no key update skip locked);
   end if;

@@ -69,7 +69,7 @@ def wrong_grants(routines: list[str]) -> Call[Rows]:
            from pg_catalog.pg_proc p
            where p.pronamespace = to_regnamespace('mdm')
              and p.proname = any (%(routines)s)
-             and p.proname not in ('job_schema_version', 'require_isolation')
+             and p.proname not in ('job_schema_version', 'require_isolation', 'require_visible_rows')
            group by p.proname
            having bool_and(pg_catalog.has_function_privilege('public', p.oid, 'execute'))
            union all

@@ -1,0 +1,94 @@
+-- Finds out whether row-level security keeps us from rows of the platform's tables. To a query, such a table merely
+-- looks smaller: it has no suppressed address, no binding to a tenant, no attachment to scan.
+
+-- The query comes from platform/hidden_rows.sql, because the installer needs it before it may replace any function.
+do $do$
+begin
+  execute format($function$
+create or replace function mdm._hiding_policies(p_table regclass, p_role name, p_commands text[])
+returns table (o_problem text, o_remedy text)
+language plpgsql
+stable
+parallel safe
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+begin
+  return query %s;
+end
+$$;
+  $function$, replace(current_setting('mdm.hidden_rows_query'), chr(13), ''));
+end
+$do$;
+
+comment on function mdm._hiding_policies(regclass, name, text[]) is
+  'Returns what keeps a role from some rows of a table or view in these commands, with the SQL that cures it. Private.';
+
+-- A plain job must not pay for a query of the catalogs. This is inlined, and reads only the server's caches. A relation
+-- that has neither a file nor partitions may be a view.
+create or replace function mdm._may_hide_rows(p_table regclass)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select row_security_active(p_table) or (pg_relation_filenode(p_table) is null and pg_partition_root(p_table) is null);
+$$;
+
+comment on function mdm._may_hide_rows(regclass) is
+  'Returns false if no policy applies to the current role in this table, and true if one might. Private.';
+
+create or replace function mdm._may_hide_bindings()
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select mdm._may_hide_rows('mdm.aa_principal_tenant') or mdm._may_hide_rows('mdm.aa_principal');
+$$;
+
+comment on function mdm._may_hide_bindings() is
+  'Returns whether a policy might hide principals, or their bindings to tenants. Private.';
+
+-- Changing a policy takes an exclusive lock on the table. So after this lock, the answer holds until the transaction
+-- ends. The function is volatile, so that it sees a change that it has waited for.
+create or replace function mdm._lock_and_check_policies(p_table regclass, p_commands text[])
+returns void
+language plpgsql
+as $$
+declare
+  c_is_table constant boolean := (select c.relkind in ('r', 'p') from pg_catalog.pg_class c where c.oid = p_table);
+  v_problems text;
+  v_remedies text;
+  v_plan text;
+begin
+  -- A query would lock all of a table's indexes too, and LOCK is not for every kind of relation.
+  execute format(
+    case when c_is_table then 'lock table only %s in access share mode' else 'select from %s where false' end, p_table);
+  if not mdm._may_hide_rows(p_table) then
+    return;
+  end if;
+  select string_agg(h.o_problem, ', and ' order by h.o_problem), string_agg(h.o_remedy, ' ' order by h.o_problem)
+  into v_problems, v_remedies
+  from mdm._hiding_policies(p_table, current_user, p_commands) h;
+  if v_problems is not null then
+    perform mdm._raise('MJ007', v_problems, null, 'Have the owner of the table run: ' || v_remedies);
+  end if;
+  -- With one snapshot for the whole transaction, the catalogs do not show a newer policy. It applies all the same.
+  if c_is_table and p_commands <> '{insert}' and current_setting('transaction_isolation') <> 'read committed' then
+    execute format('explain (costs off, format json) select from %s %s', p_table,
+      case when 'update' = any (p_commands) then 'for key share' end)
+    into v_plan;
+    if v_plan ~ '(Filter|Cond)":' then
+      perform mdm._raise('40001', format('a policy on %s has changed during this transaction', p_table), null,
+        'Retry the transaction.');
+    end if;
+  end if;
+end
+$$;
+
+comment on function mdm._lock_and_check_policies(regclass, text[]) is
+  'Keeps the policies of a table from changing, and raises MJ007 if they keep the current role from any row in these '
+  'commands. Private.';
