@@ -52,6 +52,7 @@ def uninstall(dsn: Dsn, *, dry_run: bool = False) -> Removal:
             removal.reset_default_privileges(conn)
         _drop(conn, plan.removed)
         removal.drop_isolation_constraint(conn)
+        removal.drop_schema_comment(conn)
         removal.drop_schema_if_empty(conn)
         return plan
 

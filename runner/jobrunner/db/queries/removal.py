@@ -93,6 +93,14 @@ def drop_isolation_constraint(conn: Connection) -> None:
         conn.execute("alter table mdm.aa_principal_tenant drop constraint tenants_are_isolated")
 
 
+def drop_schema_comment(conn: Connection) -> None:
+    """Drop the comment on schema mdm, if it is ours."""
+    query = """select exists (select from pg_namespace where nspname = 'mdm' and pg_has_role(nspowner, 'usage')
+        and starts_with(obj_description(oid, 'pg_namespace'), 'Holds mdm jobs.'))"""
+    if scalar(conn, query):
+        conn.execute("comment on schema mdm is null")
+
+
 def drop_schema_if_empty(conn: Connection) -> None:
     """Drop schema mdm unless something is left in it, or an administrator provided it for this login."""
     query = """
