@@ -80,7 +80,7 @@ as $$
       offset 0) t
   ),
   types as materialized (
-    select jsonb_object_agg(a.attribute_key, a.data_type) as by_key
+    select jsonb_object_agg(a.attribute_key, mdm._conversion_of(a.data_type::text)) as by_key
     from mdm.ddm_entity_type_attribute a
     where a.entity_type_id = p_import.entity_type_id
   )
@@ -125,7 +125,7 @@ as $$
     ) e on e.entity_key = c.entity_key
   ),
   registered as materialized (
-    select a.attribute_key::text, a.data_type::text, a.required
+    select a.attribute_key::text, a.data_type::text, mdm._conversion_of(a.data_type::text) as conversion, a.required
     from mdm.ddm_entity_type_attribute a
     where a.entity_type_id = p_import.entity_type_id
   ),
@@ -159,27 +159,33 @@ as $$
       case
         when a.attribute_key is null then left(g.key, 100) || ' is not an attribute of the type'
         else format('%s must be %s, got %s', a.attribute_key,
-          case a.data_type
+          case a.conversion
+            when 'text' then 'text'
             when 'number' then 'a number'
+            when 'integer' then 'a whole number'
             when 'boolean' then 'true or false'
             when 'date' then 'a date (YYYY-MM-DD)'
             when 'timestamp' then 'a timestamp (YYYY-MM-DDTHH:MM:SS)'
-            else a.data_type
+            when 'json' then 'JSON' || coalesce(' (imports take ' || nullif(a.data_type, 'json') || ' as JSON)', '')
+            else 'blank, because imports do not know its data type'
           end,
-          to_jsonb(left(coalesce('error: ' || (g.value ->> 'error'), g.value #>> '{}'), 100)))
+          to_jsonb(left(
+            coalesce(g.value ->> 'import_error', 'error: ' || (g.value ->> 'error'), g.value #>> '{}'), 100)))
       end
     from given g
     left join registered a on a.attribute_key = g.key
     where g.value_type <> 'null'
-      and case a.data_type
+      and case a.conversion
         when 'text' then case g.value_type
           when 'array' then jsonb_path_exists(g.value, 'strict $[*] ? (@.type() != "string")')
           else g.value_type <> 'string'
         end
         when 'number' then g.value_type <> 'number'
+        when 'integer' then case g.value_type when 'number' then scale(g.value::numeric) > 0 else true end
         when 'boolean' then g.value_type <> 'boolean'
         when 'date' then g.value_type <> 'string' or not mdm._is_moment(g.value #>> '{}', 'date')
         when 'timestamp' then g.value_type <> 'string' or not mdm._is_moment(g.value #>> '{}', 'timestamp')
+        when 'json' then g.value_type = 'object' and g.value ? 'import_error'
         else true
       end
   )

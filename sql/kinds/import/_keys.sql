@@ -68,7 +68,13 @@ stable
 parallel safe
 as $$
   with source as materialized (
-    select mdm._is_padded(p_import.id, p_attribute_key) as is_padded
+    select mdm._is_padded(p_import.id, p_attribute_key) as is_padded,
+      exists (
+        select
+        from mdm.ddm_entity_type_attribute a
+        where a.entity_type_id = p_import.entity_type_id
+          and a.attribute_key = p_attribute_key
+          and mdm._conversion_of(a.data_type::text) = 'json') as is_json
   ),
   given as materialized (
     select r.row_no, k.key, mdm._clean_text(k.key) as clean
@@ -78,7 +84,10 @@ as $$
       where p_attribute_key is null
       union all
       select f.key
-      from mdm._referenced_keys(r.attributes -> p_attribute_key) f (key)
+      from mdm._referenced_keys(case
+        when (select s.is_json from source s) then mdm._read_json(r.attributes -> p_attribute_key)
+        else r.attributes -> p_attribute_key
+      end) f (key)
       where p_attribute_key is not null) k (key)
     where r.import_id = p_import.id
       and r.status = 'pending'
@@ -182,6 +191,23 @@ comment on function mdm._spell_keys(mdm.aa_import) is
   'Gives each pending row the key of its entity, and rejects ambiguous keys. Returns the rows that share their key, '
   'and for each the last row that has it. Private.';
 
+create or replace function mdm._respell(p_value jsonb, p_spellings jsonb)
+returns jsonb
+language sql
+stable
+parallel safe
+as $$
+  select case
+    when jsonb_typeof(p_value) = 'array' then (
+      select jsonb_agg(coalesce(p_spellings -> (e.value #>> '{}'), e.value) order by e.position)
+      from jsonb_array_elements(p_value) with ordinality e (value, position))
+    else p_spellings -> (p_value #>> '{}')
+  end;
+$$;
+
+comment on function mdm._respell(jsonb, jsonb) is
+  'Replaces the keys in a reference, or in a list of references, with their values in p_spellings. Private.';
+
 -- References follow the rule for keys. Whether their entities exist is checked when the row is stored.
 create or replace function mdm._respell_references(p_import mdm.aa_import)
 returns void
@@ -191,17 +217,16 @@ declare
   v_attribute record;
 begin
   for v_attribute in
-    select a.attribute_key::text as key, a.reference_type_id
+    select a.attribute_key::text as key, a.reference_type_id, mdm._conversion_of(a.data_type::text) = 'json' as is_json
     from mdm.ddm_entity_type_attribute a
     where a.entity_type_id = p_import.entity_type_id
       and a.reference_type_id is not null
   loop
     update mdm.aa_import_row r
     set attributes = r.attributes || jsonb_build_object(v_attribute.key, case
-      when jsonb_typeof(r.attributes -> v_attribute.key) = 'array' then (
-        select jsonb_agg(coalesce(s.spellings -> (e.value #>> '{}'), e.value) order by e.position)
-        from jsonb_array_elements(r.attributes -> v_attribute.key) with ordinality e (value, position))
-      else s.spellings -> (r.attributes ->> v_attribute.key)
+      when v_attribute.is_json
+        then to_jsonb(mdm._respell(mdm._read_json(r.attributes -> v_attribute.key), s.spellings)::text)
+      else mdm._respell(r.attributes -> v_attribute.key, s.spellings)
     end)
     from (
       select m.row_no, jsonb_object_agg(m.given_key, m.entity_key) as spellings
@@ -232,14 +257,14 @@ begin
   where l.import_id = p_import.id;
 
   for v_attribute in
-    select a.attribute_key::text as key, a.data_type::text
+    select a.attribute_key::text as key, mdm._conversion_of(a.data_type::text) as conversion
     from mdm.ddm_entity_type_attribute a
     where a.entity_type_id = p_import.entity_type_id
       and a.reference_type_id = p_import.entity_type_id
   loop
     with pending as materialized (
       select r.row_no, mdm._staged_key(r.entity_key, r.entity_id) as key,
-        mdm._convert_value(r.attributes -> v_attribute.key, v_attribute.data_type) as reference
+        mdm._convert_value(r.attributes -> v_attribute.key, v_attribute.conversion) as reference
       from mdm.aa_import_row r
       where r.import_id = p_import.id
         and r.status = 'pending'

@@ -64,16 +64,26 @@ comment on function mdm._lock_upload(uuid) is
 
 -- Upload endpoints have individual grants, which cannot name functions that were added later. So those functions are
 -- open to mdm_producer, and ask here whether the caller may see imports. Inside them, current_user is the owner.
+create or replace function mdm._caller_may_read(p_table regclass)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select has_table_privilege(coalesce(nullif(current_setting('role'), 'none'), session_user), p_table, 'select');
+$$;
+
+comment on function mdm._caller_may_read(regclass) is
+  'Whether the caller of a security definer function may read a table or view. Private.';
+
 create or replace function mdm._require_import_access()
 returns void
 language plpgsql
 as $$
-declare
-  v_caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
 begin
-  if not has_table_privilege(v_caller, 'mdm.aa_import_row', 'select') then
+  if not mdm._caller_may_read('mdm.aa_import_row') then
     perform mdm._refuse('MJ007', 'this login may not read mdm.aa_import_row', null,
-      format('Grant mdm_platform, or SELECT on that table, to %I.', v_caller));
+      'Grant it SELECT on that table. Only to list imports, mdm_monitor is enough.');
   end if;
 end
 $$;
@@ -116,6 +126,7 @@ begin
     and r.status = 'pending';
 
   perform mdm._match_attributes(p_import);
+  perform mdm._require_known_types(p_import);
   select k.o_repeated, k.o_last into v_keys from mdm._spell_keys(p_import) k;
 
   -- From here on, mdm._match_spellings knows this import's keys too.
@@ -144,7 +155,8 @@ end
 $$;
 
 comment on function mdm._start_import(mdm.aa_import) is
-  'Starts a pass: matches attribute names, keys and references. Returns the number of rejected rows. Private.';
+  'Starts a pass: matches attribute names, keys and references. Returns the number of rejected rows. Errors: MJ005 '
+  'a value of an unknown data type. Private.';
 
 create or replace function mdm._import_report(p_import_id uuid)
 returns jsonb

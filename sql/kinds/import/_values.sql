@@ -22,37 +22,72 @@ $$;
 comment on function mdm._clean_text(text) is
   'Trims white space and byte order marks, and normalises to Unicode NFC. Private.';
 
+create or replace function mdm._is_error_cell(p_value jsonb)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select p_value = jsonb_build_object('error', p_value ->> 'error');
+$$;
+
+comment on function mdm._is_error_cell(jsonb) is
+  'Whether a value is what the file reader stages for a cell such as #N/A. Private.';
+
+-- A staged text is JSON to be parsed. Any value may come of that, so a failure needs a mark of its own.
+create or replace function mdm._read_json(p_value jsonb)
+returns jsonb
+language plpgsql
+stable
+as $$
+begin
+  return case
+    when jsonb_typeof(p_value) = 'string' then (p_value #>> '{}')::jsonb
+    when mdm._is_error_cell(p_value) then jsonb_build_object('import_error', 'error: ' || (p_value ->> 'error'))
+    else p_value
+  end;
+exception
+  when invalid_text_representation or untranslatable_character or numeric_value_out_of_range or statement_too_complex
+  then
+    return jsonb_build_object('import_error', p_value);
+end
+$$;
+
+comment on function mdm._read_json(jsonb) is
+  'Returns the JSON that a staged value stands for. If there is none, returns the value under the key import_error. '
+  'Private.';
+
 -- Accepts only spellings that need no locale. The file reader rewrites regional numbers and dates before staging.
 create or replace function mdm._convert_value(p_value jsonb, p_data_type text)
 returns jsonb
 language plpgsql
 stable
-parallel safe
 as $$
 declare
   c_number constant text := '^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,3})?$';
   v_text text := p_value #>> '{}';
 begin
   if jsonb_typeof(p_value) in ('null', 'array', 'object') then
-    return p_value;
+    return case when p_data_type = 'json' then mdm._read_json(p_value) else p_value end;
   end if;
   v_text := mdm._clean_text(v_text);
   return case
     when v_text = '' then 'null'
     when p_data_type = 'text' then to_jsonb(p_value #>> '{}')
-    when p_data_type = 'number' and length(v_text) <= 1000 and v_text ~ c_number
+    when p_data_type in ('number', 'integer') and length(v_text) <= 1000 and v_text ~ c_number
       then to_jsonb(trim_scale(v_text::numeric))
     when p_data_type = 'boolean' then coalesce(to_jsonb(mdm._read_boolean(v_text)), p_value)
     when p_data_type = 'date' and v_text ~ '^[0-9-]{10}([T ]00:00(:00([.]0+)?)?Z?)?$' then to_jsonb(left(v_text, 10))
     when p_data_type = 'timestamp' and jsonb_typeof(p_value) = 'string' then to_jsonb(v_text)
+    when p_data_type = 'json' then mdm._read_json(p_value)
     else p_value
   end;
 end
 $$;
 
 comment on function mdm._convert_value(jsonb, text) is
-  'Converts a value to a data type. A blank becomes null; a value that cannot be converted is returned unchanged. '
-  'Private.';
+  'Converts a value to a data type, as mdm._conversion_of names it. A blank becomes null. A value that cannot be '
+  'converted is returned unchanged, or as mdm._read_json marks it. Private.';
 
 -- Accepts ISO 8601 only, so that no session setting decides what a text means.
 create or replace function mdm._is_moment(p_text text, p_data_type text)

@@ -14,4 +14,4 @@ $$;
 
 comment on function mdm.check_import(uuid) is
   'Lists the rows of an uploading import that bulk_import would reject, and changes nothing. Constraints and triggers '
-  'on ddm_entity are not tried. Errors: MJ005 no such upload.';
+  'on ddm_entity are not tried. Errors: MJ005 no such upload, or a value of an unknown data type.';

@@ -1,4 +1,5 @@
 -- What a file reader needs to match columns. A platform's own table need not have the column name.
+-- Released readers know only the label number, and would misread 1.234 in a column with any other.
 create or replace function mdm.import_attributes(p_type_key text)
 returns table (entity_type_id uuid, attribute_key text, name text, data_type text, required boolean)
 language sql
@@ -6,7 +7,13 @@ stable
 parallel safe
 set search_path = pg_catalog, pg_temp
 as $$
-  select t.id, a.attribute_key, to_jsonb(a) ->> 'name', a.data_type, a.required
+  select t.id, a.attribute_key, to_jsonb(a) ->> 'name',
+    case mdm._conversion_of(a.data_type::text)
+      when 'integer' then 'number'
+      when 'unknown' then a.data_type::text
+      else mdm._conversion_of(a.data_type::text)
+    end,
+    a.required
   from mdm.ddm_entity_type t
   left join mdm.ddm_entity_type_attribute a on a.entity_type_id = t.id
   where t.type_key = p_type_key
@@ -15,4 +22,5 @@ $$;
 
 comment on function mdm.import_attributes(text) is
   'Lists the attributes of an entity type. Returns no row for an unknown type, and one with only the id for a '
-  'type without attributes. Uses the caller''s table privileges.';
+  'type without attributes. data_type says how to read a value: text, number, boolean, date, timestamp or json. Any '
+  'other is a label that imports do not know. Uses the caller''s table privileges.';

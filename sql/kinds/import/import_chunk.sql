@@ -85,4 +85,5 @@ comment on function mdm.import_chunk(bigint, bigint, int, text) is
   'Converts, validates and stores the next p_limit (1 to 10,000) rows of a claimed bulk_import, and later rows that '
   'they refer to. The first call only matches keys across the whole upload, or releases the job if an earlier import '
   'must finish first. When is_last is true, finish the job in the same transaction. With p_limit 1, p_reject rejects '
-  'the next row for that reason. Errors: MJ001 lease lost, MJ005 unknown import or invalid limit.';
+  'the next row for that reason. Errors: MJ001 lease lost, MJ005 unknown import, invalid limit, or a value of an '
+  'unknown data type.';

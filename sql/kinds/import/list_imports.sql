@@ -13,14 +13,17 @@ set search_path = pg_catalog, pg_temp
 set jit = off
 as $$
   select mdm.require_isolation();
-  select mdm._require_import_access();
+  -- Operators may see the jobs of imports, and so the imports too, but none of their data.
+  select mdm._require_import_access() where not mdm._caller_may_read('mdm.v_job_dlq');
   select mdm.require_visible_rows('{aa_import, aa_tenant, ddm_entity_type, ddm_entity_type_attribute}');
 
   select n.id, coalesce(nullif(t.name, ''), t.id::text), y.type_key, to_jsonb(i) ->> 'file_name', i.status::text,
     n.submitted_at, s.job_id,
     case when i.status in ('pending', 'failed') then (select e.import_id from mdm._earlier_import(i) e) end,
     coalesce(s.is_merge, false), coalesce(s.exact_keys, false), i.rows_imported, i.rows_rejected, i.error,
-    coalesce(i.report, s.progress), s.source
+    coalesce(i.report, s.progress)
+      - case when mdm._caller_may_read('mdm.aa_import_row') then '{}' else '{changes, errors}' end::text[],
+    case when mdm._caller_may_read('mdm.aa_import_row') then s.source end
   from (
     select i.id, coalesce(s.submitted_at, (to_jsonb(i) ->> 'created_at')::timestamptz) as submitted_at
     from (
@@ -41,4 +44,5 @@ $$;
 
 comment on function mdm.list_imports(uuid, uuid, int) is
   'Lists imports, newest first, or returns one. waits_for is the earlier import that must finish before it starts. '
-  'report holds the counts so far until the import is done. Errors: MJ007 the caller lacks SELECT on aa_import_row.';
+  'report holds the counts so far until the import is done. Without SELECT on aa_import_row, an operator gets no '
+  'source, and a report without changes and errors. Errors: MJ007 the caller is no operator and lacks that privilege.';

@@ -24,5 +24,5 @@ $$;
 
 comment on function mdm.preview_import(uuid) is
   'Returns the report that an uploading import would get now, with its first ten rejected rows in first_rejects, and '
-  'changes nothing. Constraints and triggers on ddm_entity are not tried. Errors: MJ005 no such upload; MJ007 the '
-  'caller lacks SELECT on aa_import_row.';
+  'changes nothing. Constraints and triggers on ddm_entity are not tried. Errors: MJ005 no such upload, or a value '
+  'of an unknown data type; MJ007 the caller lacks SELECT on aa_import_row.';

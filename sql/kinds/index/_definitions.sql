@@ -64,7 +64,7 @@ declare
   v_expression text := format('(attributes ->> %s::text)', mdm._index_literal(p_attribute_key));
 begin
   index_name := mdm._attribute_index_name(p_entity_type_id, p_attribute_key);
-  select a.searchable, a.sortable, a.data_type
+  select a.searchable, a.sortable, mdm._conversion_of(a.data_type::text) in ('number', 'integer') as is_number
   into v_attribute
   from mdm.ddm_entity_type_attribute a
   where a.entity_type_id = p_entity_type_id
@@ -72,7 +72,7 @@ begin
   if v_attribute.searchable or v_attribute.sortable then
     definition := format('CREATE INDEX %I ON mdm.ddm_entity USING btree ((%s)) WHERE (entity_type_id = %L::uuid)',
       index_name,
-      case when v_attribute.sortable and v_attribute.data_type = 'number' then format('(%s)::numeric', v_expression)
+      case when v_attribute.sortable and v_attribute.is_number then format('(%s)::numeric', v_expression)
         else v_expression end,
       p_entity_type_id);
   end if;

@@ -5,3 +5,4 @@
 \ir ../migrations/kinds_0004_import_state.sql
 \ir ../migrations/kinds_0005_webhook_gone.sql
 \ir ../migrations/kinds_0006_unsubscribe_url.sql
+\ir ../migrations/kinds_0007_data_types.sql

@@ -8,6 +8,7 @@
 
 -- [common]
 \ir ../common/_input.sql
+\ir ../common/_data_types.sql
 \ir ../common/_jobs.sql
 \ir ../common/_seed.sql
 
@@ -26,6 +27,7 @@
 -- [import]
 \ir ../import/_booleans.sql
 \ir ../import/_values.sql
+\ir ../import/_require_known_types.sql
 \ir ../import/_keys.sql
 \ir ../import/_order.sql
 \ir ../import/_chunks.sql
@@ -112,6 +114,7 @@
 \ir grants.sql
 \ir ../../setup/compat/forwarders.sql
 \ir compat/reindex_progress.sql
+\ir compat/text_indexes.sql
 
 -- [triggers that enqueue: after the grants, because the table's owner must be allowed to call their functions]
 \ir ../../setup/act_as/platform.sql

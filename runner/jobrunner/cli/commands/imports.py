@@ -23,6 +23,8 @@ from jobrunner.kinds.bulk_import import db
 from jobrunner.kinds.bulk_import.columns import listed
 from jobrunner.kinds.bulk_import.export import check_destination, export_rejects
 
+OPERATOR: Final = "mdm_monitor"
+UPLOADER: Final = "mdm_producer and the privileges of an upload endpoint (see the guide to imports)"
 SHOWN_REJECTS: Final = 10
 OUTCOMES: Final = ("new", "changed", "unchanged", "superseded")
 
@@ -39,7 +41,7 @@ def list_imports(
     as_json: AsJson = False,
 ) -> None:
     """List imports, newest first."""
-    with import_session(dsn) as session:
+    with import_session(dsn, OPERATOR) as session:
         tenant_id = None if tenant is None else tenant_ids(session, [tenant])[0]
         found = db.list_imports(session.connection(), tenant_id=tenant_id, limit=limit)
     head = ["import_id", "submitted_at", "tenant", "type", "file", "status", *OUTCOMES[:3], "rejected", "waits_for"]
@@ -58,9 +60,15 @@ def list_imports(
 @group.command("show")
 def show_import(import_id: ImportId, dsn: Dsn = None, as_json: AsJson = False) -> None:
     """Show the status of an import, what it changed, and its first rejected rows."""
-    with import_session(dsn) as session:
+    export_command: str | None = f"`jobrunner imports rejects {import_id} FILE`"
+    with import_session(dsn, OPERATOR) as session:
         found = find_import(session.connection(), import_id)
-        summary = summary_of(session.connection(), found)
+        try:
+            summary = summary_of(session.connection(), found)
+        except psycopg.errors.InsufficientPrivilege:
+            typer.echo("this login may not read the rows of imports, so it sees only their counts", err=True)
+            summary = summarise(_report_of(found), [])
+            export_command = None
     fields = {
         "import_id": found.import_id,
         "tenant": found.tenant,
@@ -78,7 +86,7 @@ def show_import(import_id: ImportId, dsn: Dsn = None, as_json: AsJson = False) -
         show_json(fields | summary)
     else:
         show_one(fields)
-        print("", *summary_lines(summary, f"`jobrunner imports rejects {import_id} FILE`", is_dry_run=False), sep="\n")
+        print("", *summary_lines(summary, export_command, is_dry_run=False), sep="\n")
 
 
 @group.command("rejects")
@@ -101,9 +109,9 @@ def export(
 
 
 @contextmanager
-def import_session(dsn: str | None) -> Iterator[Session]:
-    """Open a session for one of the import commands."""
-    with open_session(dsn, "mdm_producer and mdm_platform") as session:
+def import_session(dsn: str | None, role: str = UPLOADER) -> Iterator[Session]:
+    """Open a session for one of the import commands. A login that lacks `role` is told to ask for it."""
+    with open_session(dsn, role) as session:
         try:
             yield session
         except psycopg.errors.UndefinedFunction:
@@ -120,8 +128,11 @@ def find_import(connection: psycopg.Connection[Any], import_id: UUID) -> db.Impo
 
 def summary_of(connection: psycopg.Connection[Any], found: db.Import) -> dict[str, Any]:
     """Summarise an import as far as it has come."""
-    report = {"imported": found.rows_imported, "rejected": found.rows_rejected} | (found.report or {})
-    return summarise(report, db.first_rejects(connection, found.import_id, SHOWN_REJECTS))
+    return summarise(_report_of(found), db.first_rejects(connection, found.import_id, SHOWN_REJECTS))
+
+
+def _report_of(found: db.Import) -> dict[str, Any]:
+    return {"imported": found.rows_imported, "rejected": found.rows_rejected} | (found.report or {})
 
 
 def summarise(report: Mapping[str, Any], rejects: Sequence[tuple[int, str]]) -> dict[str, Any]:
@@ -141,7 +152,7 @@ def summary_lines(summary: Mapping[str, Any], export_command: str | None, *, is_
     for one in summary["errors"]:  # scripts take each "line N:" for a rejected row
         yield f"line {one['line']}: {cell(one['error'], None)}"
     more = summary["rejected"] - len(summary["errors"])
-    if more > 0:
+    if more > 0 and (summary["errors"] or export_command):
         yield f"and {more:,} more" + (f"; {export_command} exports them" if export_command else "")
     if summary.get("erased"):
         values = "value" if summary["erased"] == 1 else "values"

@@ -66,6 +66,10 @@ class ColumnMatcher:
         found = self._candidates(name)
         return f"attribute {found[0].key}" if len(found) == 1 else f"column {fold(name)}"
 
+    def takes_json(self, name: str) -> bool:
+        """Whether a column other than the key goes to an attribute whose values are JSON."""
+        return fold(name) != self.key_name and [one.data_type for one in self._candidates(name)] == ["json"]
+
     def no_header(self, rows: Iterable[Sequence[Any]]) -> ImportFileError:
         """Return the error for a file in which no row names the key column."""
         filled = ([str(cell) for cell in row if cell] for row in rows)

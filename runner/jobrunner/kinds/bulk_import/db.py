@@ -50,7 +50,7 @@ def fail_import(conn: psycopg.Connection[Any], job: Job, error: str) -> None:
 
 
 class Attribute(NamedTuple):
-    """An attribute of an entity type."""
+    """An attribute of an entity type. The database has mapped its data type to one that the reader knows, if any."""
 
     key: str
     name: str | None

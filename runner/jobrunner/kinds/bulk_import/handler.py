@@ -36,16 +36,20 @@ def bulk_import(job: Job, ctx: Context) -> None:
     """Import an upload in chunks. After a crash or an error, the next run continues behind the last chunk.
 
     The last chunk finishes the job. A bad row is rejected and does not fail the job. Raises PermanentError for a
-    bad payload, and Snooze while an earlier import must finish first, or to give way to other jobs.
+    bad payload or an unknown data type, and Snooze while an earlier import must finish first, or to give way.
     """
+    has_import = False
     try:
         _wait_for_turn(job, ctx)
+        has_import = True
         _import(job, ctx)
     except psycopg.Error as error:
         if error.sqlstate == BAD_ARGUMENT:
+            if has_import:
+                _give_up(job, ctx, f"{_first_line(error)}. {error.diag.message_hint}")
             raise PermanentError(_first_line(error)) from error
         if job.attempts >= job.max_attempts:
-            _give_up(job, ctx, error)
+            _give_up(job, ctx, _first_line(error))
         raise
 
 
@@ -112,10 +116,10 @@ def _chunk(job: Job, ctx: Context, rows: int, reject: str | None = None) -> Impo
         raise
 
 
-def _give_up(job: Job, ctx: Context, error: psycopg.Error) -> None:
-    """Mark the upload as failed: this was the last attempt."""
+def _give_up(job: Job, ctx: Context, reason: str) -> None:
+    """Mark the upload as failed: there will be no further attempt."""
     with ctx.chunk() as chunk:
-        fail_import(chunk.connection, job, _first_line(error))
+        fail_import(chunk.connection, job, reason)
 
 
 def _first_line(error: psycopg.Error) -> str:

@@ -20,7 +20,8 @@ from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Formatted, N
 from jobrunner.kinds.bulk_import.values import Spelling, spell_number, spelling_for
 
 BATCH_ROWS: Final = 200
-NUMERIC_TYPES: Final = ("number", "boolean")
+NUMERIC_TYPES: Final = ("number", "boolean", "json")  # these take the value of a number, whatever its format shows
+KNOWN_TYPES: Final = (*NUMERIC_TYPES, "text", "date", "timestamp")
 NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
 # Shopify's exports write '4006381333931, so that a spreadsheet keeps the digits.
 MARKED_DIGITS: Final = re.compile(r"'[0-9][0-9 ./-]*")
@@ -130,6 +131,7 @@ class Reader:
             filled = [header[at] for at in unknown if any(batch.columns[at])]
             if filled:
                 raise matcher.unknown(filled)
+            self._require_known_types(batch)
             self.rows += len(batch.lines) + len(batch.malformed)
             is_tidy = is_tidy and batch.is_tidy
             last_key = str(batch.columns[self.layout.key][-1]) if batch.lines else last_key
@@ -157,6 +159,15 @@ class Reader:
             self.notes.append(f"the last row becomes the entity {last_key!r}; if it is a sum, remove it")
         if not self.rows:
             self.notes.append("the file has a header, but no rows")
+
+    def _require_known_types(self, batch: Batch) -> None:
+        for position, attribute in self.layout.attributes.items():
+            if attribute.data_type not in KNOWN_TYPES and any(batch.columns[position]):
+                name = self.table.header[position]
+                raise ImportFileError(
+                    f"column {name!r} has the data type {attribute.data_type!r}, which imports do not know: "
+                    f"pass --ignore {name!r} and --merge, or change the data_type of {attribute.key!r}"
+                )
 
     def _observe(self, batch: Batch, warnings: Warnings) -> None:
         """Learn the formats of numbers and dates, and add each check's first warning for the key and text columns."""

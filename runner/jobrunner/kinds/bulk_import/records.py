@@ -15,6 +15,7 @@ from jobrunner.util.json_depth import check_depth
 
 NOT_STORABLE: Final = re.compile(r"(?<!\\)(\\\\)*\\u0000|[\ud800-\udfff]")
 JSON: Final = json.JSONDecoder(parse_int=Number, parse_float=Number, parse_constant=error_cell)
+CONSTANTS: Final = [error_cell(name) for name in ("NaN", "Infinity", "-Infinity")]
 AFTER_ITEM: Final = re.compile(r"\s*(?:(?P<more>,)\s*|\]\s*\Z)")
 
 Records = Iterator[tuple[int, dict[str, Any]]]
@@ -28,12 +29,13 @@ def read_json(lines: Callable[[], Iterator[str]], matcher: ColumnMatcher, encodi
     header, positions = _columns(records(), matcher)
     if not matcher.score(header):
         raise matcher.no_header([header])
+    to_cell = {name: json_text_cell if matcher.takes_json(name) else json_cell for name in positions}
 
     def rows() -> Iterator[Row]:
         for line, record in records():
             cells: list[Any] = [ABSENT] * len(header)
             for name, value in record.items():
-                cells[positions[name]] = json_cell(value)
+                cells[positions[name]] = to_cell[name](value)
             yield line, cells
 
     return Table(f"{'JSON array' if is_array else 'JSON Lines'}, {encoding}", header, rows, is_typed=True)
@@ -46,6 +48,45 @@ def json_cell(value: Any) -> Any:
     if isinstance(value, bool):
         return str(value).lower()
     return value.strip() if type(value) is str else value
+
+
+def json_text_cell(value: Any) -> str:
+    """Return a decoded JSON value as the cell of an attribute that takes JSON: as its text, unless it is blank."""
+    return "" if json_cell(value) == "" else _json_text(value)
+
+
+def _json_text(value: Any) -> str:
+    """Encode without recursion, and keep the digits of each number, which json.dumps would put in quotes."""
+    parts: list[str] = []
+    rest = [value]
+    while rest:
+        item = rest.pop()
+        if isinstance(item, Number | _Punctuation):
+            parts.append(item)
+        elif item in CONSTANTS:
+            parts.append(item["error"])  # the job rejects it
+        elif isinstance(item, list | dict):
+            rest += reversed(_tokens(item))
+        else:
+            parts.append(json.dumps(item, ensure_ascii=False))
+    return "".join(parts)
+
+
+class _Punctuation(str):
+    """What stands between the values of a list or object."""
+
+    __slots__ = ()
+
+
+def _tokens(container: list[Any] | dict[str, Any]) -> list[Any]:
+    if isinstance(container, list):
+        opening, closing = "[]"
+        members = [[item] for item in container]
+    else:
+        opening, closing = "{}"
+        members = [[name, _Punctuation(": "), item] for name, item in container.items()]
+    separated = [token for member in members for token in (_Punctuation(", "), *member)]
+    return [_Punctuation(opening), *separated[1:], _Punctuation(closing)]
 
 
 def _columns(records: Records, matcher: ColumnMatcher) -> tuple[list[str], dict[str, int]]:

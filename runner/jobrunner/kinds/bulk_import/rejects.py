@@ -17,8 +17,17 @@ from typing import IO, Any, Final
 from jobrunner.kinds.bulk_import.db import Attribute, RejectedRow
 from jobrunner.kinds.bulk_import.fingerprint import fingerprint, is_unedited
 from jobrunner.kinds.bulk_import.options import ImportFileError
-from jobrunner.kinds.bulk_import.records import JSON, NOT_STORABLE, json_cell
-from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Malformed, Number, Row, Table, error_cell
+from jobrunner.kinds.bulk_import.records import JSON, NOT_STORABLE, json_cell, json_text_cell
+from jobrunner.kinds.bulk_import.table import (
+    ABSENT,
+    ERROR_VALUES,
+    Malformed,
+    Number,
+    Row,
+    Table,
+    error_cell,
+    is_error_cell,
+)
 from jobrunner.kinds.bulk_import.values import spell_number
 from jobrunner.util.json_depth import check_depth
 
@@ -109,6 +118,8 @@ def _cells(row: RejectedRow, layout: FileLayout) -> list[Any]:
         return list(map(_plain_error, staged[CELLS_KEY]))
     for position, attribute, data_type in layout.columns:
         cell = json_cell(staged[attribute]) if attribute in staged else ABSENT
+        if data_type == "json" and isinstance(cell, list | dict) and not is_error_cell(cell):  # staged in SQL
+            cell = json_text_cell(cell)
         if data_type == "number" and isinstance(cell, str) and cell:
             cell = spell_number(cell, layout.formats.get(layout.header[position]))
         if position != layout.key or data_type == "text":

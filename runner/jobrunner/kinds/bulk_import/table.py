@@ -54,6 +54,11 @@ def error_cell(text: str) -> dict[str, str]:
     return {"error": text}
 
 
+def is_error_cell(cell: Any) -> bool:
+    """Whether error_cell has made this cell."""
+    return isinstance(cell, dict) and cell.keys() == {"error"}
+
+
 @dataclass(frozen=True, slots=True)
 class Table:
     """The part of a file below its header."""

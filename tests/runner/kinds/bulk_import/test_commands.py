@@ -19,6 +19,7 @@ from factories.cities import CLEAN, imported, nothing_is_stored, register_cities
 from factories.jobs import Connection, call, claim, fail, make_tenant, value
 from factories.uploads import claimed_import, entities, run_chunks, upload
 from handlers.context import run
+from installed import bind_to_tenant
 from jobrunner.cli.commands import import_file
 from jobrunner.kinds.bulk_import import export
 from jobrunner.kinds.bulk_import.handler import bulk_import
@@ -229,7 +230,7 @@ def test_login_with_individual_grants_can_import_and_review(conn, dsn, tmp_path)
         conn.execute("create role test_uploader login in role mdm_producer")
     login = make_conninfo(dsn, user="test_uploader")
     code, _, err = incli.run(login, "imports", "list")
-    assert (code, "mdm_platform" in err) == (1, True)
+    assert (code, "mdm_monitor" in err) == (1, True)
     (tmp_path / "in.csv").write_text(FAULTY)
     arguments = ["import", str(tmp_path / "in.csv"), "--tenant", "Acme", "--type", "city", "--key", "code"]
     conn.execute("""
@@ -256,3 +257,22 @@ def test_rejects_can_be_exported_until_retention_deletes_them(conn, dsn, tmp_pat
     conn.execute("select mdm.cleanup_step()")
     code, _, error = incli.run(dsn, *export_them)
     assert (code, "have been deleted" in error, (tmp_path / "out.csv").read_bytes()) == (2, True, written)
+
+
+@pytest.mark.parametrize("role", ["mdm_monitor", "mdm_admin"])
+def test_operator_sees_the_imports_of_its_tenants_but_not_their_data(conn, dsn, tenant, role):
+    imported(conn, b"code,name\na,secret\n")
+    imported(conn, b"code,name,area_km2\na,other,1\nb,B,secret\n")
+    city = value(conn, "select id from mdm.ddm_entity_type")
+    foreign = upload(conn, make_tenant(conn, "other"), city, [])
+    bind_to_tenant(conn, f"test_{role}", tenant)
+    login = make_conninfo(dsn, user=f"test_{role}")
+    latest, _ = json.loads(incli.run(login, "imports", "list", "--json")[1])
+    assert (latest["changed"], latest["rejected"]) == (1, 1)
+    assert "Acme" in incli.run(login, "imports", "list", "--tenant", "Acme")[1]
+    code, out, _ = incli.run(login, "imports", "show", latest["import_id"])
+    assert code == 0
+    assert out.endswith("\n\n0 new, 1 changed, 0 unchanged\n1 imported, 1 rejected\n")
+    assert "secret" not in out
+    assert "does not exist" in incli.run(login, "imports", "show", str(foreign))[2]
+    assert "mdm_monitor" in incli.run(make_conninfo(dsn, user="test_mdm_worker"), "imports", "list")[2]

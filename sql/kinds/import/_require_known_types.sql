@@ -1,0 +1,48 @@
+-- Stops an import that could only reject or misread a whole column. A column of blanks does no harm.
+create or replace function mdm._require_known_types(p_import mdm.aa_import)
+returns void
+language plpgsql
+as $$
+declare
+  v_unknown text := (
+    select string_agg(format('%s (%s)', a.attribute_key, a.data_type), ', ' order by a.attribute_key)
+    from mdm.ddm_entity_type_attribute a
+    where a.entity_type_id = p_import.entity_type_id
+      and case when mdm._conversion_of(a.data_type::text) = 'unknown' then exists (
+        select
+        from mdm.aa_import_row r
+        where r.import_id = p_import.id
+          and r.status = 'pending'
+          and mdm._clean_text(r.attributes ->> a.attribute_key) <> ''
+        offset 0) end);
+  v_misread text;
+begin
+  if v_unknown is not null then
+    perform mdm._refuse('MJ005', format('imports do not know the data type of %s', left(v_unknown, 1000)), null,
+      'Leave these attributes out, or give them a known data_type. Nothing was stored.');
+  end if;
+
+  -- The file reader stages JSON as text. Before 0.11.0 it staged lists and objects, with their numbers in quotes.
+  select min(c.entry ->> 1)
+  into v_misread
+  from mdm.aa_import_state s
+  cross join lateral jsonb_path_query(s.source, 'strict $.columns[*] ? (@[2] == "json")', '{}', true) c (entry)
+  where s.import_id = p_import.id
+    and exists (
+      select
+      from mdm.aa_import_row r
+      where r.import_id = p_import.id
+        and r.status = 'pending'
+        and r.entity_id is null
+        and jsonb_typeof(r.attributes -> (c.entry ->> 1)) in ('array', 'object')
+        and not mdm._is_error_cell(r.attributes -> (c.entry ->> 1))
+      offset 0);
+  if v_misread is not null then
+    perform mdm._refuse('MJ005', format('the file was read by a release that changes the JSON in %s', v_misread), null,
+      'Upgrade mdm-jobs where the file is uploaded, and import it again. Nothing was stored.');
+  end if;
+end
+$$;
+
+comment on function mdm._require_known_types(mdm.aa_import) is
+  'Raises MJ005 if a pending row has a value of a data type that we or its file reader do not know. Private.';
