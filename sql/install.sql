@@ -18,9 +18,6 @@ set mdm.no_roles = off;
 \ir setup/check_database.sql
 \ir setup/session.sql
 select current_setting('mdm.with_kinds') as with_kinds \gset
-\if :with_kinds
-  \ir kinds/setup/names.sql
-\endif
 
 -- This pass applies nothing. It collects the checksums for the preflight.
 set mdm.migrations = '{}';
@@ -30,6 +27,11 @@ set mdm.list_migrations = on;
   \ir kinds/setup/migrations.sql
 \endif
 set mdm.list_migrations = off;
+
+\ir setup/inventory.sql
+\if :with_kinds
+  \ir kinds/setup/inventory.sql
+\endif
 
 begin;
 \ir setup/preflight.sql

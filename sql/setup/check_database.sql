@@ -12,6 +12,20 @@ begin
       using errcode = 'feature_not_supported',
         hint = 'Create the database with: create database ... encoding ''UTF8'' template template0.';
   end if;
+  -- Without these privileges, a first installation cannot even look for other obstacles.
+  if exists (
+    select
+    from pg_catalog.pg_namespace n
+    where n.nspname = 'mdm'
+      and not (has_schema_privilege(n.oid, 'usage')
+        and (has_schema_privilege(n.oid, 'create') or not current_setting('mdm.no_roles')::boolean))
+      and not exists (
+        select from pg_catalog.pg_proc p where p.pronamespace = n.oid and p.proname = 'job_schema_version'))
+  then
+    raise exception '% may not install anything in schema mdm', current_user
+      using errcode = 'insufficient_privilege',
+        hint = format('Have its owner run: grant usage, create on schema mdm to %I with grant option;', current_user);
+  end if;
 end
 $$;
 

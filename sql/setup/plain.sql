@@ -102,7 +102,6 @@ begin
       -- Without a commit, the local settings of one step would last into the next.
       set local client_min_messages = warning;
       set local lock_timeout = '1min';
-      set local mdm.preflight = off;
       set local mdm.repeat_step = off;
       perform set_config('mdm.engine_only', c_engine_only::text, true),
         set_config('mdm.no_roles', case when c_no_roles then 'on' else 'off' end, true),

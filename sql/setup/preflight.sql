@@ -11,7 +11,15 @@
 \ir adoption/reference.sql
 \ir adoption/owners.sql
 \ir adoption/adopt.sql
-\ir check_names.sql
-\ir ../platform/references.sql
-\ir ../platform/needs.sql
+-- These also cover the built-in kinds, so that there is one report.
+\ir obstacles/survey.sql
+\ir obstacles/names.sql
+\ir obstacles/types.sql
+\ir obstacles/columns.sql
+\ir obstacles/tables.sql
+\ir obstacles/privileges.sql
+\ir obstacles/principal.sql
+\ir obstacles/report.sql
+\ir obstacles/stand_ins.sql
+\ir ../platform/privileges.sql
 \ir announce_index_builds.sql

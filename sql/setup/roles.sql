@@ -12,6 +12,8 @@ begin
     begin
       if not exists (select from pg_catalog.pg_roles r where r.rolname = v_role) then
         execute format('create role %I nologin', v_role);
+        perform set_config('mdm.new_roles', concat_ws(' ', nullif(current_setting('mdm.new_roles', true), ''), v_role),
+          true);
       end if;
     exception
       -- Another database's installer did it first.

@@ -8,17 +8,15 @@ begin
 end
 $$;
 
--- Read by pg_temp.need.
-set local mdm.preflight = on;
-
 -- Records the choice of --no-roles. The marker is a function, so that it survives a dump and is visible in the catalog.
 -- A copy that has lost its owners may give up the roles. It stays with the login that loaded it.
 do $$
 declare
   c_owner constant name := (
     select pg_get_userbyid(c.relowner) from pg_catalog.pg_class c where c.oid = to_regclass('mdm.aa_job'));
-  c_is_installed constant boolean :=
-    to_regtype('mdm.job_status') is not null or to_regclass('mdm.aa_schema_migration') is not null;
+  c_is_installed constant boolean := c_owner is not distinct from 'mdm_owner'
+    or to_regprocedure('mdm.job_schema_version()') is not null
+    or to_regclass('mdm.aa_schema_migration') is not null;
 begin
   set local mdm.giving_up_roles = off;
   if current_setting('mdm.no_roles', true) is distinct from 'on' or not pg_temp.uses_roles() then

@@ -110,84 +110,32 @@ grant execute on routine pg_temp.uses_roles, pg_temp.if_roles_are_used, pg_temp.
   pg_temp.load_as, pg_temp.if_stand_in, pg_temp.loading_xid
 to public;
 
--- Checks the columns of tables that a platform may own, then grants a role what it needs on them.
--- p_needs is {table: {privilege: [column and type]}}. Updates are granted by column, the rest by table.
--- Tables that do not exist yet are skipped.
+-- Grants a role the privileges that it lacks on tables that a platform may own. p_needs is
+-- {table: {privilege: [column]}}. Updates are granted by column, unless none is named, and the rest by table. Tables
+-- that do not exist yet are skipped. obstacles/privileges.sql has made sure that the installer may.
 create or replace function pg_temp.need(p_role text, p_needs jsonb)
 returns void
 language plpgsql
 as $$
 declare
-  v_role oid := to_regrole(quote_ident(pg_temp.role_for(p_role)));
-  v_wrong text;
-  v_refused text;
-  v_grant record;
+  c_role constant name := pg_temp.role_for(p_role);
+  v_statement text;
 begin
-  -- Our own stand-ins may lack columns until the migrations have run.
-  if current_setting('mdm.preflight', true) = 'on' then
-    p_needs := p_needs - array(
-      select c.relname::text
-      from pg_catalog.pg_class c
-      where c.relnamespace = to_regnamespace('mdm')
-        and c.relowner in (to_regrole('mdm_platform'), to_regrole('mdm_entity_owner')));
-  end if;
-
-  select string_agg(w.problem, ', ' order by w.problem)
-  into v_wrong
-  from (
-    select distinct format('mdm.%s.%s', t.name, n.name)
-      || case when a.attname is not null then format(' (%s instead of %s)', format_type(a.atttypid, null), n.type)
-        else '' end
+  for v_statement in
+    select format('grant %s on mdm.%I to %I', concat(r.privilege, ' (' || u.columns || ')'), t.name, c_role)
     from jsonb_each(p_needs) t (name, privileges)
-    cross join jsonb_each(t.privileges) r (privilege, columns)
-    cross join jsonb_array_elements_text(r.columns) c (text)
-    cross join lateral (select split_part(c.text, ' ', 1) as name, split_part(c.text, ' ', 2) as type) n
-    left join pg_catalog.pg_attribute a
-      on a.attrelid = to_regclass('mdm.' || t.name) and a.attname = n.name and not a.attisdropped
-    left join pg_catalog.pg_type h on h.oid = a.atttypid
-    left join pg_catalog.pg_type b on b.oid = coalesce(nullif(h.typbasetype, 0), h.oid)
-    left join pg_catalog.pg_type w on w.oid = to_regtype(split_part(n.type, '|', 1))
-    where to_regclass('mdm.' || t.name) is not null
-      -- Types of one category are interchangeable, such as int and bigint. An enum, uuid or jsonb must match exactly.
-      and not coalesce(n.type like '%|enum' and b.typtype = 'e', false)
-      and not coalesce(b.oid = w.oid or (b.typcategory = w.typcategory and b.typcategory not in ('E', 'U')), false)
-  ) w (problem);
-  if v_wrong is not null then
-    raise exception 'the platform''s tables lack columns that mdm jobs needs, or have them with another type: %',
-      v_wrong
-      using errcode = 'undefined_column', hint = 'Change the platform''s tables, then install again.';
-  end if;
-
-  for v_grant in
-    select format('grant %s on mdm.%I to %I',
-        concat(r.privilege, ' (' || u.columns || ')'), t.name, pg_temp.role_for(p_role)) as statement,
-      coalesce(u.may_grant,
-        has_table_privilege(to_regclass('mdm.' || t.name), r.privilege || ' with grant option')) as may_grant
-    from jsonb_each(p_needs) t (name, privileges)
+    join pg_catalog.pg_class c on c.oid = to_regclass('mdm.' || t.name)
     cross join jsonb_each(t.privileges) r (privilege, columns)
     cross join lateral (
       select string_agg(quote_ident(n.name), ', ' order by n.name) as columns,
-        bool_and(v_role is not null
-          and has_column_privilege(v_role, to_regclass('mdm.' || t.name), n.name, 'update')) as has_all,
-        bool_and(has_column_privilege(to_regclass('mdm.' || t.name), n.name, 'update with grant option')) as may_grant
-      from jsonb_array_elements_text(r.columns) c (text)
-      cross join lateral (select split_part(c.text, ' ', 1) as name) n
+        bool_and(has_column_privilege(c_role, c.oid, n.name, 'update')) as has_all
+      from jsonb_array_elements_text(r.columns) n (name)
       where r.privilege = 'update') u
-    where to_regclass('mdm.' || t.name) is not null
-      and not coalesce(u.has_all,
-        v_role is not null and has_table_privilege(v_role, to_regclass('mdm.' || t.name), r.privilege))
+    where not coalesce(u.has_all, has_table_privilege(c_role, c.oid, r.privilege))
     order by t.name, r.privilege
   loop
-    if not v_grant.may_grant then
-      v_refused := concat_ws(' ', v_refused, v_grant.statement || ';');
-    elsif v_role is not null then
-      execute v_grant.statement;
-    end if;
+    execute v_statement;
   end loop;
-  if v_refused is not null then
-    raise exception 'mdm jobs needs privileges on the platform''s tables that % may not grant', current_user
-      using errcode = 'insufficient_privilege', hint = 'Have the owner of the tables run: ' || v_refused;
-  end if;
 end
 $$;
 
@@ -236,6 +184,22 @@ $$;
 
 grant execute on routine pg_temp.run_with_retries, pg_temp.lock_table to public;
 
+-- Two released migrations add labels to the platform's audit_action with IF NOT EXISTS, which PostgreSQL refuses to
+-- anybody but the owner even if there is nothing to add. So this leaves out the statements for labels that exist.
+create or replace function pg_temp.without_present_labels(p_statements text)
+returns text
+language sql
+as $$
+  select coalesce(regexp_replace(p_statements,
+    '^alter type mdm[.]audit_action add value if not exists ''('
+      || string_agg(e.enumlabel, '|' order by e.enumlabel) || ')''[^;]*;', '', 'gn'), p_statements)
+  from pg_catalog.pg_enum e
+  where e.enumtypid = to_regtype('mdm.audit_action')
+    and e.enumlabel ~ '^[a-z_]+$';
+$$;
+
+grant execute on routine pg_temp.without_present_labels to public;
+
 -- Applies a migration once, as mdm_owner, and records its checksum in the same transaction.
 -- psql cannot read a file without running it. So install.sql first runs the migrations with mdm.list_migrations on,
 -- which only collects their checksums for check_upgrade.sql, and their text for adoption/reference.sql.
@@ -253,13 +217,12 @@ begin
     perform set_config('mdm.text_of_' || p_id, replace(p_statements, chr(13), ''), false);
     return;
   end if;
-  set local mdm.preflight = off;  -- an adoption continues in the preflight's transaction
   call pg_temp.act_as('mdm_owner');
   if to_regclass('mdm.aa_schema_migration') is not null then
     v_is_applied := exists (select from mdm.aa_schema_migration m where m.id = p_id);
   end if;
   if not v_is_applied then
-    call pg_temp.run_with_retries(p_statements);
+    call pg_temp.run_with_retries(pg_temp.without_present_labels(p_statements));
     call pg_temp.act_as('mdm_owner');
     insert into mdm.aa_schema_migration (id, sha256) values (p_id, c_sha256);
   end if;

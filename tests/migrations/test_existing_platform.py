@@ -87,7 +87,7 @@ def test_plain_sql_extends_the_enum_of_a_platform_in_one_transaction(acme: Conne
     assert schema.check(dsn(acme)).current
 
 
-COLUMNS = r"mdm\.aa_audit_log\.session_role, mdm\.aa_principal\.role_name"
+COLUMNS = r"mdm\.aa_principal\.role_name \(name\) is missing.\n.*mdm\.aa_audit_log\.session_role"
 UNFIT: dict[str, tuple[LiteralString, str]] = {
     "columns": (
         "alter table mdm.aa_principal drop column role_name; alter table mdm.aa_audit_log drop column session_role",
@@ -95,13 +95,16 @@ UNFIT: dict[str, tuple[LiteralString, str]] = {
     ),
     "type of a column of the engine": (
         "alter table mdm.aa_tenant alter metadata drop default, alter metadata type json",
-        r"mdm\.aa_tenant\.metadata \(json instead of jsonb\)",
+        r"mdm\.aa_tenant\.metadata is json instead of jsonb",
     ),
     "type of a column of the kinds": (
         "alter table mdm.ddm_entity_type alter gin_index_status drop default, alter gin_index_status type text",
-        r"mdm\.ddm_entity_type\.gin_index_status \(text instead of mdm\.index_status\)",
+        r"mdm\.ddm_entity_type\.gin_index_status is text instead of mdm\.index_status",
     ),
-    "a name of ours": ("create table mdm.aa_job (title text)", r"reserved for mdm jobs: mdm\.aa_job of postgres"),
+    "a name of ours": (
+        "create table mdm.aa_job (title text)",
+        r"mdm\.aa_job has a name reserved for mdm jobs, but belongs to postgres",
+    ),
 }
 
 
@@ -127,7 +130,12 @@ def test_migrate_keeps_the_comment_on_a_platforms_type(acme: Connection) -> None
 
 def test_install_that_fails_in_the_end_leaves_no_version(acme: Connection, pg_server: PgServer) -> None:
     """A runner would take the schema for whole."""
-    acme.execute("create view mdm.v_job_health as select 1 as one")
+    acme.execute(
+        """create function public.refuse() returns event_trigger language plpgsql
+             as $$ begin if to_regclass('mdm.v_job_health') is not null then raise 'no v_job_health'; end if; end $$;
+           create event trigger refuse on ddl_command_end when tag in ('CREATE VIEW')
+             execute function public.refuse()"""
+    )
     assert try_install(pg_server.server, dsn(acme))[0] == 3
     with pytest.raises(JobrunnerError, match="v_job_health"):
         schema.migrate(dsn(acme))

@@ -67,7 +67,7 @@ def _migrate(dsn: Dsn, no_roles: bool | None) -> None:
         if no_roles:
             with fields_in_messages():
                 event(logging.WARNING, "installing_without_roles", reason="this login cannot create roles")
-    if not found.exists or not schema.check(dsn).current:
+    if not found.exists or not schema.check(dsn, find_obstacles=False).current:
         schema.migrate(dsn, engine_only=not found.has_kinds, no_roles=no_roles)
 
 

@@ -12,8 +12,7 @@ from typing import Final
 
 from jobrunner.errors import SchemaError
 
-PHASES: Final = ("preflight", "migrations", "repeatable", "cleanup")
-NAMES_OF_KINDS: Final = "kinds/setup/names.sql"  # runs before the phases, unless the engine is installed alone
+PHASES: Final = ("inventory", "preflight", "migrations", "repeatable", "cleanup")
 INCLUDE: Final = re.compile(r"\\ir (\S+)")
 
 
@@ -48,6 +47,11 @@ def phase_lists(phase: str, *, engine_only: bool = False) -> list[str]:
 def phase_files(phase: str, *, engine_only: bool = False) -> list[str]:
     """Return the files of an installation phase, in order."""
     return [path for name in phase_lists(phase, engine_only=engine_only) for path in listed_files(name)]
+
+
+def obstacle_files() -> list[str]:
+    """Return the files of the preflight that find and report obstacles. They also run in a read-only session."""
+    return [path for path in phase_files("preflight") if path.startswith("setup/obstacles/")]
 
 
 def migration_files(*, engine_only: bool = False) -> dict[str, str]:

@@ -1,7 +1,8 @@
-"""Install and upgrade schema mdm, in the same four phases as sql/install.sql.
+"""Install and upgrade schema mdm, in the same phases as sql/install.sql.
 
-The preflight checks the database and creates the roles. Each pending migration then runs in its own transaction.
-One transaction reloads the repeatable files: functions, views and grants. The cleanup drops what they replaced.
+The inventory says what we create and need. The preflight checks the database against it, and creates the roles. Each
+pending migration then runs in its own transaction. One transaction reloads the repeatable files: functions, views and
+grants. The cleanup drops what they replaced.
 Every check that can refuse an installation is in sql/setup, so that all installers apply the same rules.
 """
 
@@ -12,7 +13,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
-from weakref import WeakSet
 
 import psycopg
 from psycopg.errors import UndefinedFunction, UndefinedObject, UndefinedTable
@@ -23,13 +23,15 @@ from jobrunner.db.dsn_function import Dsn, current_dsn
 from jobrunner.db.queries import bookkeeping
 from jobrunner.db.queries.copies import losses
 from jobrunner.errors import SchemaError
-from jobrunner.schema.files import NAMES_OF_KINDS, hashes_of, migration_files, phase_files, schema_revision
+from jobrunner.schema.files import hashes_of, migration_files, obstacle_files, phase_files, schema_revision
 from jobrunner.schema.objects import describe_loss, lost_relations, missing_objects
 from jobrunner.schema.session import (
     Connection,
     check_upgrade,
     exclusive_session,
+    is_prepared,
     list_migrations,
+    load_migration_texts,
     open_connection,
     prepare,
     require_spare_connections,
@@ -38,8 +40,10 @@ from jobrunner.schema.session import (
 )
 
 SCHEMA_VERSION: Final = 2  # what this package's mdm.job_schema_version() returns
-# The connections that have run a step. `migrate` uses one for all steps, and the command `yoyo` one for each.
-_prepared: Final[WeakSet[Connection]] = WeakSet()
+YOYO_ALONE: Final = (
+    "yoyo alone cannot install or upgrade mdm jobs, because these steps leave out its checks, roles and functions."
+    " No step was applied: run `jobrunner migrate`, or give your migration tool the output of `jobrunner migrate --sql`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,13 +65,16 @@ class MigrationReport:
 
 
 def apply_migration(step_file: str) -> Callable[[Connection], None]:
-    """Return a yoyo step that applies the SQL migration with the same name as `step_file`."""
+    """Return a yoyo step that applies the SQL migration with the same name as `step_file`.
+
+    Only `migrate` may run the step. It ends any other program with a message, because yoyo shows other exceptions as
+    tracebacks.
+    """
 
     def apply(conn: Connection) -> None:
-        if conn not in _prepared:
-            prepare(conn)
+        if not is_prepared(conn):
+            raise SystemExit(YOYO_ALONE)
         run_files(conn, [migration_files()[Path(step_file).stem]])
-        _prepared.add(conn)
 
     return apply
 
@@ -79,15 +86,15 @@ def migrate(dsn: Dsn, *, engine_only: bool = False, no_roles: bool = False) -> M
     for logins without CREATEROLE; later upgrades remember it. A copy that has lost its owners, privileges or history
     of migrations is adopted, and upgraded in the same transaction.
 
-    Raises ConnectError, UsageError for a transaction pooler or too small a pool, or SchemaError if the schema is newer
-    than this package or a step fails. A failed step is rolled back, and the next call continues there.
+    Raises ConnectError, UsageError for a transaction pooler or too small a pool, or SchemaError if the schema has
+    obstacles, is newer than this package, or a step fails. A failed step is rolled back, and the next call continues
+    there.
     """
     from jobrunner.schema.steps import STEP_CONNECTIONS, apply_steps  # runners do not need yoyo
 
     with exclusive_session(dsn) as conn, _naming_lost_tables(conn):
         engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
-        if not engine_only:
-            run_files(conn, [NAMES_OF_KINDS])
+        run_files(conn, phase_files("inventory", engine_only=engine_only))
         with conn.transaction():
             check_upgrade(conn)  # a login that may not read the installation hears that, and not advice about roles
             run_files(conn, phase_files("preflight", engine_only=engine_only))
@@ -109,10 +116,13 @@ def migrate(dsn: Dsn, *, engine_only: bool = False, no_roles: bool = False) -> M
         return MigrationReport(pending, changed, files, missing, lost, adopted=adopted)
 
 
-def check(dsn: Dsn, *, engine_only: bool | None = None, no_roles: bool = False) -> MigrationReport:
+def check(
+    dsn: Dsn, *, engine_only: bool | None = None, no_roles: bool = False, find_obstacles: bool = True
+) -> MigrationReport:
     """Return what `migrate` would do, and change nothing. Works through a pooler.
 
     By default it checks the parts that are installed. Raises ConnectError or SchemaError, as `migrate` does.
+    Without `find_obstacles`, it only compares the schema with this package.
     """
     with open_connection(dsn) as conn, conn.transaction(force_rollback=True):
         bookkeeping.configure(conn, {"lock_timeout": "10s"})
@@ -122,6 +132,8 @@ def check(dsn: Dsn, *, engine_only: bool | None = None, no_roles: bool = False) 
             engine_only = is_installed and not bookkeeping.has_kinds(conn)
         engine_only = not _decide_on_kinds(conn, engine_only=engine_only, no_roles=no_roles)
         check_upgrade(conn)
+        if find_obstacles:
+            _report_obstacles(conn, engine_only=engine_only, is_installed=is_installed)
         hashes = hashes_of(phase_files("repeatable", engine_only=engine_only))
         if bookkeeping.is_copy(conn):
             return MigrationReport((), (), len(hashes), adopted=True)
@@ -130,13 +142,9 @@ def check(dsn: Dsn, *, engine_only: bool | None = None, no_roles: bool = False) 
         lost = () if pending else lost_relations(conn, engine_only=engine_only)
         compared = bool(pending) or not _psql_loaded_this_revision(conn)
         changed = _changed(conn, hashes) if compared else ()
-        report = MigrationReport(pending, changed, len(hashes), missing, lost, compared)
-        if not is_installed:
-            prepare(conn)
-            run_files(conn, phase_files("preflight", engine_only=engine_only))
-        elif pending:
+        if is_installed and pending:
             run_files(conn, ["setup/announce_index_builds.sql"])
-        return report
+        return MigrationReport(pending, changed, len(hashes), missing, lost, compared)
 
 
 def require_schema(conn: Connection, modules: Sequence[str] = ()) -> None:
@@ -189,6 +197,17 @@ def _decide_on_kinds(conn: Connection, *, engine_only: bool, no_roles: bool) -> 
     bookkeeping.configure(conn, {name: "on" if value else "off" for name, value in options.items()})
     run_check(conn, "setup/check_database.sql")
     return bookkeeping.installs_kinds(conn)
+
+
+def _report_obstacles(conn: Connection, *, engine_only: bool, is_installed: bool) -> None:
+    """Refuse or warn as `migrate` would. With an installation this writes nothing, so that it works on a standby."""
+    load_migration_texts(conn)
+    run_files(conn, phase_files("inventory", engine_only=engine_only))
+    if is_installed:
+        run_files(conn, obstacle_files())
+    else:
+        prepare(conn)
+        run_files(conn, phase_files("preflight", engine_only=engine_only))
 
 
 def _pending(conn: Connection, engine_only: bool) -> tuple[str, ...]:

@@ -9,7 +9,7 @@ import hashlib
 import re
 from typing import Final
 
-from jobrunner.schema.files import NAMES_OF_KINDS, PHASES, listed_files, phase_lists, text_of
+from jobrunner.schema.files import PHASES, listed_files, phase_lists, text_of
 
 PLACEHOLDER: Final = "  -- [generated]\n"
 START_FILES: Final = ("setup/lock.sql", "setup/check_database.sql", "setup/session.sql")
@@ -20,8 +20,6 @@ def plain_sql(*, engine_only: bool = False, no_roles: bool = False) -> str:
     engine_only = engine_only or no_roles
     lists = [name for phase in PHASES for name in phase_lists(phase, engine_only=engine_only)]
     files = [("start", path) for path in START_FILES]
-    if not engine_only:
-        files.append(("kinds/start", NAMES_OF_KINDS))
     files += [(name, path) for name in lists for path in listed_files(name)]
     rows = ",\n".join(f"['{name}', '{path}', $file${_escaped(text_of(path))}$file$]" for name, path in files)
     checksum = hashlib.sha256("".join(name + path + text_of(path) for name, path in files).encode()).hexdigest()

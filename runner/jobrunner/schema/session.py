@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from time import monotonic
 from typing import Any, Final, TypeAlias
+from weakref import WeakSet
 
 import psycopg
 
@@ -38,6 +39,7 @@ REMEDIES: Final = {
     "25006": "connect to the primary, as a login that may write",
 }
 SESSION_ENDED: Final = (psycopg.errors.AdminShutdown, psycopg.errors.CrashShutdown)
+_prepared: Final[WeakSet[Connection]] = WeakSet()
 
 
 @contextmanager
@@ -72,9 +74,7 @@ def exclusive_session(dsn: Dsn) -> Iterator[Connection]:
             prepare(conn)
             run_check(conn, "setup/lock.sql")
             list_migrations(conn)
-            # For sql/setup/adoption/reference.sql.
-            texts = {f"mdm.text_of_{name}": migration_statements(path) for name, path in migration_files().items()}
-            bookkeeping.configure(conn, texts)
+            load_migration_texts(conn)
             yield conn
         finally:
             # A pooler keeps the session open, and may not reset it: the lock would block every later installer.
@@ -126,12 +126,24 @@ def prepare(conn: Connection) -> None:
     except psycopg.errors.InvalidParameterValue as error:
         logger.debug("the server refuses an optional setting: %s", error)
     run_files(conn, ["setup/session.sql"])
+    _prepared.add(conn)
+
+
+def is_prepared(conn: Connection) -> bool:
+    """Return whether this is one of the installer's own connections."""
+    return conn in _prepared
 
 
 def list_migrations(conn: Connection) -> None:
     """Give the session the checksums of this package's migrations, for sql/setup/check_upgrade.sql."""
     checksums = {name: migration_checksum(path) for name, path in migration_files().items()}
     bookkeeping.configure(conn, {"mdm.migrations": json.dumps(checksums)})
+
+
+def load_migration_texts(conn: Connection) -> None:
+    """Give the session the statements of each migration, for the adoption and the check of names."""
+    texts = {f"mdm.text_of_{name}": migration_statements(path) for name, path in migration_files().items()}
+    bookkeeping.configure(conn, texts)
 
 
 def check_upgrade(conn: Connection) -> None:

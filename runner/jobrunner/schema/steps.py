@@ -18,6 +18,7 @@ from yoyo.migrations import MigrationList
 from jobrunner.errors import SchemaError
 from jobrunner.platforms import fallback_user_name
 from jobrunner.schema.files import data_dir
+from jobrunner.schema.session import prepare
 
 STEP_CONNECTIONS: Final = 2  # yoyo opens one for its own tables, and one for the steps
 
@@ -39,6 +40,7 @@ def apply_steps(dsn: str, ids: Sequence[str]) -> None:
         try:
             # yoyo's apply_one would open a connection for each step, which takes longer than most steps.
             with backend.lock(timeout=1), backend.copy() as session:
+                prepare(session.connection)
                 for name in ids:
                     steps[name].process_steps(session, "apply")
                     backend.log_migration(steps[name], "apply")

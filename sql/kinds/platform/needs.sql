@@ -1,55 +1,114 @@
--- The columns and privileges that the built-in kinds need on the platform's tables.
+-- What the built-in kinds add to the contract with a platform. sql/platform/needs.sql explains the entries. The
+-- privileges on stand-ins serve mdm.set_retention.
 do $$
 begin
-  perform pg_temp.need('mdm_owner', '{
-    "ddm_entity_type": {
-      "select": ["id uuid", "type_key text", "is_external_source_target boolean"],
-      "update": ["gin_index_status mdm.index_status"]},
-    "ddm_entity_type_attribute": {
-      "select": ["entity_type_id uuid", "attribute_key text", "searchable boolean", "sortable boolean",
-        "data_type text|enum", "required boolean", "reference_type_id uuid"],
-      "update": ["index_status mdm.index_status", "index_error text"]},
-    "ddm_attachment": {
-      "select": ["id uuid", "tenant_id uuid", "storage_key text", "size_bytes bigint"],
-      "update": ["virus_scan_status mdm.virus_scan_status", "virus_scan_result text", "scanned_at timestamptz"]},
-    "ddm_entity": {
-      "select": ["id uuid", "tenant_id uuid", "entity_type_id uuid", "entity_key text"],
-      "insert": [],
-      "update": ["search_vector tsvector", "attributes jsonb", "updated_at timestamptz"]},
-    "aa_email_log": {
-      "select": ["id bigint", "tenant_id uuid", "job_id bigint", "recipient text", "subject text",
-        "status mdm.email_status", "provider text", "provider_message_id text", "error text", "refused boolean",
-        "unknown_sends int", "sent_at timestamptz"],
-      "insert": [],
-      "update": []},
-    "aa_email_suppression": {"select": ["tenant_id uuid", "address text"]},
-    "aa_import": {
-      "select": ["id uuid", "tenant_id uuid", "entity_type_id uuid", "status mdm.import_status", "error text",
-        "rows_total int", "rows_imported int", "rows_rejected int", "last_row_no int", "report jsonb",
-        "completed_at timestamptz"],
-      "update": []},
-    "aa_import_row": {
-      "select": ["import_id uuid", "row_no int", "entity_key text", "attributes jsonb", "status mdm.import_row_status",
-        "error text", "entity_id uuid"],
-      "update": []},
-    "aa_outbox_event": {
-      "select": ["id bigint", "tenant_id uuid", "event_type text", "object_type text", "object_id text",
+  perform set_config('mdm.contract', (current_setting('mdm.contract')::jsonb || '[
+    {"table": "aa_email_log", "kinds": ["email_send"],
+      "columns": ["id bigint", "tenant_id uuid", "job_id bigint = null", "recipient text", "subject text",
+        "status mdm.email_status", "provider text = null", "provider_message_id text = null", "error text = null",
+        "refused boolean = false", "unknown_sends int = 0", "sent_at timestamptz"],
+      "insert": ["tenant_id", "job_id", "recipient", "subject", "status", "provider", "provider_message_id", "error",
+        "refused", "unknown_sends"],
+      "update": [],
+      "nullable": ["error"],
+      "unique": [{"columns": ["job_id", "recipient"], "where": "job_id IS NOT NULL"}],
+      "references": ["aa_tenant"],
+      "stand_in": {"delete": []}},
+    {"table": "aa_email_suppression", "kinds": ["email_send"],
+      "columns": ["tenant_id uuid", "address text"],
+      "references": ["aa_tenant"]},
+    {"type": "email_status", "kinds": ["email_send"], "labels": ["sending", "sent", "failed", "suppressed"]},
+    {"type": "audit_action", "kinds": ["email_send"], "labels": ["email_sent"], "added_by": "kinds_0001_platform"},
+    {"type": "audit_action", "kinds": ["email_send"], "labels": ["email_suppressed"], "added_by": "audit_actions.sql",
+      "optional": "the audit entry of a suppressed email"},
+
+    {"table": "ddm_entity_type", "kinds": ["bulk_import", "reindex", "index_sync", "gin_backfill"],
+      "columns": ["id uuid", "type_key text"]},
+    {"table": "ddm_entity_type_attribute", "kinds": ["bulk_import", "reindex", "index_sync"],
+      "columns": ["entity_type_id uuid", "attribute_key text"],
+      "references": ["ddm_entity_type"]},
+    {"table": "ddm_entity", "kinds": ["bulk_import", "reindex", "index_sync", "gin_backfill"],
+      "columns": ["id uuid", "tenant_id uuid", "entity_type_id uuid", "attributes jsonb"],
+      "references": ["aa_tenant", "ddm_entity_type"]},
+
+    {"table": "ddm_entity_type_attribute", "kinds": ["bulk_import"],
+      "columns": ["data_type text|enum", "required boolean", "reference_type_id uuid"]},
+    {"table": "ddm_entity", "kinds": ["bulk_import"],
+      "columns": ["entity_key text", "updated_at timestamptz"],
+      "insert": ["tenant_id", "entity_type_id", "entity_key", "attributes"],
+      "update": ["attributes", "updated_at"],
+      "unique": [{"columns": ["tenant_id", "entity_type_id", "entity_key"]}]},
+    {"table": "aa_import", "kinds": ["bulk_import"],
+      "columns": ["id uuid", "tenant_id uuid", "entity_type_id uuid", "status mdm.import_status", "error text = null",
+        "rows_total int = null", "rows_imported int = 0", "rows_rejected int = 0", "last_row_no int = 0",
+        "report jsonb = null", "completed_at timestamptz"],
+      "update": [],
+      "nullable": ["error", "completed_at"],
+      "references": ["aa_tenant", "ddm_entity_type"]},
+    {"table": "aa_import_row", "kinds": ["bulk_import"],
+      "columns": ["import_id uuid", "row_no int", "entity_key text", "attributes jsonb", "status mdm.import_row_status",
+        "error text = null", "entity_id uuid = null"],
+      "update": [],
+      "nullable": ["error", "entity_id"],
+      "references": ["aa_import", "ddm_entity"],
+      "stand_in": {"delete": []}},
+    {"table": "aa_import", "kinds": ["bulk_import"], "optional": "`jobrunner import`",
+      "columns": ["file_name text = null"],
+      "insert": ["id", "tenant_id", "entity_type_id", "file_name", "status"]},
+    {"table": "aa_import_row", "kinds": ["bulk_import"], "optional": "`jobrunner import`",
+      "insert": ["import_id", "row_no", "entity_key", "attributes"]},
+    {"type": "import_status", "kinds": ["bulk_import"],
+      "labels": ["uploading", "pending", "running", "done", "failed"]},
+    {"type": "import_row_status", "kinds": ["bulk_import"], "labels": ["pending", "imported", "rejected"]},
+
+    {"table": "ddm_entity_type_attribute", "kinds": ["reindex"], "columns": ["searchable boolean"]},
+    {"table": "ddm_entity", "kinds": ["reindex"],
+      "columns": ["search_vector tsvector = null"],
+      "update": ["search_vector"]},
+
+    {"table": "aa_outbox_event", "kinds": ["outbox_dispatch"],
+      "columns": ["id bigint", "tenant_id uuid", "event_type text", "object_type text", "object_id text",
         "payload jsonb", "created_at timestamptz", "planned_at timestamptz", "dispatched_at timestamptz"],
       "update": [],
-      "delete": []},
-    "aa_webhook_endpoint": {
-      "select": ["id uuid", "tenant_id uuid", "url text", "secret text", "event_types text[]", "enabled boolean"],
-      "update": ["enabled boolean", "failures int", "paused_until timestamptz"]},
-    "aa_webhook_delivery": {
-      "select": ["event_id bigint", "endpoint_id uuid", "status mdm.webhook_delivery_status", "attempts int",
-        "available_at timestamptz", "job_id bigint", "lease_no bigint", "response_status int", "last_error text",
-        "completed_at timestamptz"],
-      "insert": [],
-      "update": []}}');
-  -- For mdm.set_retention, which applies to our stand-ins only.
-  perform pg_temp.need('mdm_owner', jsonb_build_object(c.relname, '{"delete": []}'::jsonb))
-  from pg_catalog.pg_class c
-  where c.oid in (to_regclass('mdm.aa_email_log'), to_regclass('mdm.aa_import_row'))
-    and c.relowner = to_regrole('mdm_platform');
+      "delete": [],
+      "nullable": ["planned_at", "dispatched_at"],
+      "references": ["aa_tenant"]},
+    {"table": "aa_webhook_endpoint", "kinds": ["outbox_dispatch"],
+      "columns": ["id uuid", "tenant_id uuid", "url text", "secret text", "event_types text[]", "enabled boolean",
+        "failures int = 0", "paused_until timestamptz = null"],
+      "update": ["enabled", "failures", "paused_until"],
+      "nullable": ["paused_until"],
+      "references": ["aa_tenant"]},
+    {"table": "aa_webhook_delivery", "kinds": ["outbox_dispatch"],
+      "columns": ["event_id bigint", "endpoint_id uuid", "status mdm.webhook_delivery_status", "attempts int = 0",
+        "available_at timestamptz", "job_id bigint = null", "lease_no bigint = null", "response_status int = null",
+        "last_error text = null", "completed_at timestamptz"],
+      "insert": ["event_id", "endpoint_id", "available_at"],
+      "update": [],
+      "nullable": ["job_id", "lease_no", "response_status", "last_error", "completed_at"],
+      "references": ["aa_outbox_event", "aa_webhook_endpoint"]},
+    {"type": "webhook_delivery_status", "kinds": ["outbox_dispatch"],
+      "labels": ["pending", "delivered", "failed", "dlq"]},
+
+    {"table": "ddm_attachment", "kinds": ["virus_scan"],
+      "columns": ["id uuid", "tenant_id uuid", "storage_key text", "size_bytes bigint",
+        "virus_scan_status mdm.virus_scan_status", "virus_scan_result text = null", "scanned_at timestamptz = null"],
+      "update": ["virus_scan_status", "virus_scan_result", "scanned_at"],
+      "nullable": ["virus_scan_result"],
+      "references": ["aa_tenant", "ddm_entity"]},
+    {"type": "virus_scan_status", "kinds": ["virus_scan"], "labels": ["pending", "clean", "infected", "failed"]},
+    {"type": "audit_action", "kinds": ["virus_scan"], "labels": ["attachment_scanned"], "added_by": "audit_actions.sql",
+      "optional": "the audit entry of a scan"},
+
+    {"table": "ddm_entity_type_attribute", "kinds": ["index_sync"],
+      "columns": ["searchable boolean", "sortable boolean", "data_type text|enum",
+        "index_status mdm.index_status = none", "index_error text = null"],
+      "update": ["index_status", "index_error"],
+      "nullable": ["index_error"]},
+    {"table": "ddm_entity_type", "kinds": ["gin_backfill"],
+      "columns": ["is_external_source_target boolean", "gin_index_status mdm.index_status = none"],
+      "update": ["gin_index_status"]},
+    {"type": "index_status", "kinds": ["index_sync", "gin_backfill"],
+      "labels": ["none", "building", "active", "failed"]}]')::text, false);
 end
 $$;

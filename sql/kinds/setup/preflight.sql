@@ -1,5 +1,3 @@
--- Checks the platform's tables that the built-in kinds use.
+-- Prepares the database for the built-in kinds. The engine's preflight has already looked for their obstacles.
 \ir adoption.sql
-\ir ../platform/references.sql
-\ir ../platform/needs.sql
 \ir ../platform/ddm_entity_owner.sql

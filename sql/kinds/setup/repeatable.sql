@@ -2,7 +2,6 @@
 
 -- [privileges on the platform's tables]
 \ir ../../setup/act_as/installer.sql
-\ir ../platform/needs.sql
 \ir ../platform/ddm_entity_ddl.sql
 \ir ../../setup/act_as/owner.sql
 

@@ -30,7 +30,9 @@ begin
   from pg_catalog.pg_class c
   where c.relnamespace = to_regnamespace('mdm')
     and c.relname ~ '^(aa_schema_(migration|object)|_yoyo_(log|migration|version)|yoyo_lock)$'
-    and (c.relkind <> 'r' or c.relrowsecurity or c.relhassubclass);
+    and (c.relkind <> 'r' or c.relrowsecurity or c.relhassubclass
+      or (c.relname = 'aa_schema_migration'
+        and not exists (select from pg_catalog.pg_attribute a where a.attrelid = c.oid and a.attname = 'sha256')));
   if v_strange is not null then
     raise exception 'schema mdm has objects with names reserved for mdm jobs: %', v_strange
       using errcode = 'duplicate_table', hint = 'Rename them.';

@@ -160,7 +160,6 @@ begin
   -- No other session sees the new name.
   execute format('alter schema mdm rename to %I', 'mdm_' || gen_random_uuid());
   create schema mdm;
-  set local mdm.preflight = off;
   set local client_min_messages = warning;
   if c_uses_roles then
     grant usage, create on schema mdm to mdm_owner, mdm_platform, mdm_entity_owner;

@@ -147,7 +147,7 @@ def schema_version(session: Session) -> Finding:
 def schema_files(session: Session, dsn: dsn_function.Dsn) -> Finding:
     """Check that the installed files are those of this package; only an owner of the schema can."""
     try:
-        report = schema.check(dsn)
+        report = schema.check(dsn, find_obstacles=False)
     except JobrunnerError as error:
         found, _, remedy = str(error).rpartition(": ")
         return lost_objects(session) or Finding("migrations", SKIPPED, f"not checked: {found}", remedy)

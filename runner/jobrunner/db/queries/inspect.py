@@ -117,7 +117,8 @@ def intruders(routines: list[str]) -> Call[Rows]:
              and to_regproc('mdm._no_roles') is null
            union
            select concat(p.oid::regprocedure, ' belongs to ', p.proowner::regrole,
-             ' and can be taken for a function of the package'), 'drop it'
+             ' and can be taken for a function of the package'),
+             'if it is yours, rename it or move it to another schema; otherwise find out who created it'
            from pg_catalog.pg_proc p
            join pg_catalog.pg_proc o on o.proname = p.proname and o.pronamespace = p.pronamespace
            where p.pronamespace = to_regnamespace('mdm')

@@ -1,0 +1,118 @@
+"""The page of the contract with a platform, from the same entries that the installer checks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from devkit.manual.catalog import Connection
+from jobrunner.db.queries.bookkeeping import scalar
+from jobrunner.schema.files import phase_files, text_of
+
+INTRODUCTION: Final = """\
+# The contract with a platform
+
+This page lists what the engine and each built-in kind need of a
+[platform's own tables](../built-in-jobs/platform-tables.md) in schema `mdm`. The installer checks the same list, and
+[reports every obstacle](installation.md#obstacles) before it changes anything. For a missing table or enum, it creates
+a [stand-in](tables.md).
+
+- Every kind also needs what the engine needs, and `cleanup_jobs` needs nothing else.
+- A table may have more columns. Where we insert rows, a column that we do not fill needs a default, or must allow NULL.
+- Types of one category are interchangeable, such as `int` and `bigint`, or `text` and `varchar`. An enum, `uuid`,
+  `jsonb` and `tsvector` must match exactly. An enum may have more labels.
+- The privileges are those of `mdm_owner`, or of the installing login after `--no-roles`. The installer grants them if
+  it may.
+- A stand-in's foreign key needs a real table with a unique `id`, and the privilege `references` for `mdm_platform`.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """What some kinds need of one table or type. sql/platform/needs.sql explains `needs`."""
+
+    name: str
+    kinds: tuple[str, ...]  # empty for the engine
+    needs: dict[str, Any]
+
+    def listed(self, key: str) -> list[Any]:
+        """Return one of the entry's lists, which is empty if it is left out."""
+        return list(self.needs.get(key, []))
+
+
+def entries(conn: Connection) -> list[Entry]:
+    """Return the contract of the engine and the built-in kinds, as the installer sees it."""
+    with conn.transaction(force_rollback=True):
+        for path in phase_files("inventory"):
+            conn.execute(text_of(path).encode(), prepare=False)
+        contract = scalar(conn, "select current_setting('mdm.contract')::jsonb")
+    return [Entry(each.get("table") or each["type"], tuple(each.get("kinds", ())), each) for each in contract]
+
+
+def render(conn: Connection) -> str:
+    """Return the page, with a section for the engine and one for each kind."""
+    contract = entries(conn)
+    sections = {"The engine": [entry for entry in contract if not entry.kinds]}
+    for kind in _distinct(kind for entry in contract for kind in entry.kinds):
+        sections[kind] = [entry for entry in contract if kind in entry.kinds]
+    lines = [INTRODUCTION]
+    for heading, section in sections.items():
+        lines += [f"## {heading}", ""]
+        for name in _distinct(entry.name for entry in section if "table" in entry.needs):
+            lines += [f"Table `mdm.{name}`:", "", *_table([entry for entry in section if entry.name == name]), ""]
+        lines += _enums([entry for entry in section if "type" in entry.needs])
+    return "\n".join(lines)
+
+
+def _table(parts: Sequence[Entry]) -> Iterator[str]:
+    required = [entry for entry in parts if "optional" not in entry.needs]
+    yield f"- Columns: {_columns(required)}"
+    yield f"- Privileges: {_code(_privileges(required))}"
+    for entry in required:
+        if "insert" in entry.needs:
+            yield f"- Our inserts fill: {_code(entry.listed('insert'))}"
+        if "nullable" in entry.needs:
+            yield f"- Must allow NULL: {_code(entry.listed('nullable'))}"
+        for key in entry.listed("unique"):
+            rows = f"all rows, or for those where `{key['where'].lower()}`" if "where" in key else "all rows"
+            yield f"- Unique index: `({', '.join(key['columns'])})`, for {rows}"
+        if "references" in entry.needs:
+            yield f"- Its stand-in has foreign keys to: {_code(entry.listed('references'))}"
+    for entry in parts:
+        if "optional" in entry.needs:
+            columns = f" It also needs {_columns([entry])}." if "columns" in entry.needs else ""
+            yield f"- {entry.needs['optional']} inserts, as its own login: {_code(entry.listed('insert'))}.{columns}"
+
+
+def _columns(parts: Sequence[Entry]) -> str:
+    columns = _distinct(column.split(" = ")[0] for entry in parts for column in entry.listed("columns"))
+    return _code(columns).replace("|enum`", "` (or any enum)")
+
+
+def _privileges(parts: Sequence[Entry]) -> Iterator[str]:
+    yield "select"
+    for privilege in ("insert", "update", "delete"):
+        if any(privilege in entry.needs for entry in parts):
+            columns = [name for entry in parts for name in entry.listed(privilege)] if privilege == "update" else []
+            yield f"update ({', '.join(columns)})" if columns else privilege
+
+
+def _enums(types: Sequence[Entry]) -> list[str]:
+    if not types:
+        return []
+    lines = ["| Enum | Labels | If a label is missing |", "| --- | --- | --- |"]
+    for entry in types:
+        remedy = "The installer adds it, if it owns the enum" if "added_by" in entry.needs else "Add it yourself"
+        if "optional" in entry.needs:
+            remedy += f". Otherwise we do without {entry.needs['optional']}"
+        lines.append(f"| `mdm.{entry.name}` | {_code(entry.listed('labels'))} | {remedy} |")
+    return [*lines, ""]
+
+
+def _code(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _distinct(names: Iterable[str]) -> list[str]:
+    return list(dict.fromkeys(names))

@@ -1,0 +1,4 @@
+-- What the built-in kinds create, and what they need of a platform.
+\ir objects.sql
+\ir names.sql
+\ir ../platform/needs.sql

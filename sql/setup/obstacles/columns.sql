@@ -1,0 +1,87 @@
+-- Finds columns that the platform's tables lack or have with another type, and columns that would refuse our writes.
+
+-- A stand-in is left out, because a pending migration may be about to change it.
+do $$
+begin
+  perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || coalesce(jsonb_agg(o), '[]'))::text,
+    true)
+  from (
+    select e -> 'kinds' as kinds,
+      concat(
+        format('column mdm.%s.%s ', c.relname, n.name),
+        case when a.attname is null then format('(%s) is missing', n.type_name)
+          else format('is %s instead of %s', format_type(a.atttypid, null), n.type_name) end,
+        ', and is needed only for ' || (e ->> 'optional'), '.') as problem,
+      case when a.attname is null and n.default_value is not null and c.relkind in ('r', 'p') then
+        array(
+          select format('create type mdm.%I as enum (%s);', t ->> 'type',
+            array_to_string(array(select quote_literal(l) from jsonb_array_elements_text(t -> 'labels') l), ', '))
+          from jsonb_array_elements(current_setting('mdm.contract')::jsonb) t
+          where 'mdm.' || (t ->> 'type') = n.type and w.oid is null)
+        || format('alter table mdm.%I add column %I %s%s;', c.relname, n.name, n.type,
+          ' not null default ' || quote_literal(nullif(n.default_value, 'null')))
+      end as cure,
+      case when e ? 'optional' then 'never' else 'always' end as stops
+    from jsonb_array_elements(current_setting('mdm.platform')::jsonb) e
+    join pg_catalog.pg_class c on c.oid = (e ->> 'oid')::oid
+    cross join lateral (
+      select split_part(d, ' ', 1), split_part(d, ' ', 2), replace(split_part(d, ' ', 2), '|', ' or an '),
+        nullif(split_part(d, ' = ', 2), '')
+      from jsonb_array_elements_text(e -> 'columns') d) n (name, type, type_name, default_value)
+    left join pg_catalog.pg_attribute a on a.attrelid = c.oid and a.attname = n.name and not a.attisdropped
+    left join pg_catalog.pg_type h on h.oid = a.atttypid
+    left join pg_catalog.pg_type b on b.oid = coalesce(nullif(h.typbasetype, 0), h.oid)
+    left join pg_catalog.pg_type w on w.oid = to_regtype(split_part(n.type, '|', 1))
+    where not (e -> 'is_stand_in')::boolean
+      -- Types of one category are interchangeable, such as int and bigint. An enum, uuid or jsonb must match exactly.
+      and not coalesce(b.oid = w.oid or (b.typcategory = w.typcategory and b.typcategory not in ('E', 'U')), false)
+      and not coalesce(n.type like '%|enum' and b.typtype = 'e', false)) o;
+end
+$$;
+
+do $$
+begin
+  perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || coalesce(jsonb_agg(o), '[]'))::text,
+    true)
+  from (
+    select e -> 'kinds' as kinds,
+      format('column mdm.%s.%I %s', c.relname, a.attname, case
+        when f.is_generated then format('is generated, but %s writes it. Make it an ordinary column.', f.writer)
+        when f.gets_null then format('is NOT NULL, but %s stores NULL in it.', f.writer)
+        else format('is mandatory, but %s does not fill it. %s', f.writer, case
+          when f.has_trigger then 'Unless a trigger does, give it a default.'
+          else 'Give it a default, or allow NULL.' end)
+      end) as problem,
+      case
+        when f.is_generated or f.has_trigger or c.relkind not in ('r', 'p') or t.typnotnull then null
+        when not f.is_key then array[format('alter table mdm.%I alter column %I drop not null;', c.relname, a.attname)]
+        when a.atttypid = 'uuid'::regtype and a.attname = 'id'
+          then array[format('alter table mdm.%I alter column id set default gen_random_uuid();', c.relname)]
+      end as cure,
+      case when e ? 'optional' or (f.has_trigger and not f.is_generated) then 'never' else 'installation' end as stops
+    from jsonb_array_elements(current_setting('mdm.platform')::jsonb) e
+    join pg_catalog.pg_class c on c.oid = (e ->> 'oid')::oid
+    join pg_catalog.pg_attribute a on a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped
+    join pg_catalog.pg_type t on t.oid = a.atttypid
+    cross join lateral (
+      select coalesce(e ->> 'optional', 'mdm jobs') as writer,
+        (a.attgenerated <> '' or a.attidentity = 'a')
+          and coalesce(e -> 'insert' ? a.attname or e -> 'update' ? a.attname, false) as is_generated,
+        coalesce(e -> 'nullable' ? a.attname, false) as gets_null,
+        coalesce(not e -> 'insert' ? a.attname, false)
+          and not a.atthasdef and a.attidentity = '' and t.typdefault is null as is_left_out,
+        -- A trigger that names the column probably fills it. 7 stands for BEFORE INSERT FOR EACH ROW.
+        e ? 'insert' and exists (
+          select
+          from pg_catalog.pg_trigger g
+          join pg_catalog.pg_proc p on p.oid = g.tgfoid
+          where g.tgrelid = c.oid and g.tgtype & 7 = 7 and g.tgenabled in ('O', 'A')
+            and strpos(lower(p.prosrc || encode(g.tgargs, 'escape')), lower(a.attname)) > 0) as has_trigger,
+        exists (
+          select
+          from pg_catalog.pg_index i
+          where i.indrelid = c.oid and i.indisprimary and a.attnum = any (i.indkey)) as is_key) f
+    where e ? 'table'
+      and (f.is_generated or ((a.attnotnull or t.typnotnull) and (f.gets_null or f.is_left_out)))) o;
+end
+$$;

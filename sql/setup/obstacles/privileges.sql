@@ -1,0 +1,68 @@
+-- Finds the privileges on the schema and on the platform's tables that we lack, and that the installer may not grant.
+do $$
+declare
+  c_owner constant name := current_setting('mdm.owner');
+  c_uses_roles constant boolean := to_regprocedure('mdm._no_roles()') is null;
+begin
+  perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || coalesce(jsonb_agg(o), '[]'))::text,
+    true)
+  from (
+    with on_table as (
+      select e -> 'kinds' as kinds, c_owner as role, (e ->> 'oid')::oid as relation, p.privilege,
+        case p.privilege when 'update' then array(select jsonb_array_elements_text(e -> 'update')) else '{}' end
+          as columns
+      from jsonb_array_elements(current_setting('mdm.platform')::jsonb) e
+      join unnest('{select, insert, update, delete}'::text[]) p (privilege) on p.privilege = 'select' or e ? p.privilege
+      where e ? 'table' and not e ? 'optional' and not (e -> 'is_stand_in')::boolean
+      union all
+      select e -> 'kinds', case when c_uses_roles then 'mdm_platform' else c_owner end, to_regclass('mdm.' || r.name),
+        'references', '{}'
+      from jsonb_array_elements(current_setting('mdm.contract')::jsonb) e
+      cross join lateral jsonb_array_elements_text(e -> 'references') r (name)
+      where to_regclass('mdm.' || (e ->> 'table')) is null),
+    lacking as (
+      select t.kinds, t.role, format('mdm.%I', c.relname) as object, c.relowner as owner,
+        t.privilege || coalesce(' (' || nullif(array_to_string(t.columns, ', '), '') || ')', '') as privilege
+      from on_table t
+      join pg_catalog.pg_class c on c.oid = t.relation
+      -- Either the role has it, or the installer may grant it.
+      where not exists (
+        select
+        from (
+          values (to_regrole(quote_ident(t.role))::oid, t.privilege),
+            (to_regrole(quote_ident(current_user)), t.privilege || ' with grant option')) h (role, privilege)
+        where has_table_privilege(h.role, c.oid, h.privilege)
+          or (
+            select bool_and(coalesce(has_column_privilege(h.role, c.oid, a.attnum, h.privilege), false))
+            from unnest(t.columns) n (name)
+            left join pg_catalog.pg_attribute a on a.attrelid = c.oid and a.attname = n.name))
+      union all
+      select s.kinds::jsonb, r.role, 'schema mdm', n.nspowner, s.privilege
+      from (
+        values (null, 'usage', '{mdm_owner, mdm_platform, mdm_entity_owner}'),
+          (null, 'usage', '{mdm_producer, mdm_worker, mdm_admin, mdm_monitor, mdm_indexer}'),
+          (null, 'create', '{mdm_owner, mdm_platform}'),
+          ('[]', 'create', '{mdm_entity_owner}')) s (kinds, privilege, roles)
+      cross join lateral unnest(s.roles::name[]) r (role)
+      join pg_catalog.pg_namespace n on n.nspname = 'mdm'
+      where c_uses_roles
+        -- An installation has had these, and an adoption has its own check.
+        and case when s.kinds is null then current_setting('mdm.installed_version') = ''
+          else current_setting('mdm.with_kinds')::boolean and not current_setting('mdm.has_kinds')::boolean end
+        and not coalesce(has_schema_privilege(to_regrole(r.role), n.oid, s.privilege), false)
+        and not has_schema_privilege(n.oid, s.privilege || ' with grant option')),
+    statement as (
+      select l.kinds, l.object, l.owner, l.privilege,
+        format('grant %s on %s to %s;', l.privilege, l.object,
+          string_agg(distinct quote_ident(l.role), ', ' order by quote_ident(l.role))) as text
+      from lacking l
+      group by l.kinds, l.object, l.owner, l.privilege)
+    select s.kinds,
+      format('%s belongs to %s, and %I may not grant the privileges on it that mdm jobs needs.',
+        s.object, s.owner::regrole, current_user) as problem,
+      array_agg(s.text order by s.text) as cure, 'always' as stops
+    from statement s
+    group by s.kinds, s.object, s.owner
+    order by s.object) o;
+end
+$$;

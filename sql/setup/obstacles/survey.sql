@@ -1,0 +1,41 @@
+-- Begins the search for obstacles, and works out what the checks have in common.
+--
+-- Each check in this folder appends to the JSON array mdm.obstacles, and report.sql shows them together:
+--   kinds    the built-in kinds that it affects: NULL for the engine, and an empty array for all of them
+--   problem  what is wrong, with the remedy
+--   cure     statements that remove it without loss, or NULL. They are printed, and never run
+--   stops    always; installation, if an upgrade only warns because earlier releases accepted it; or never
+-- `jobrunner migrate --check` runs these files too, possibly on a standby, so they must not write or use temporary
+-- routines. Our roles may not exist then.
+do $$
+declare
+  c_owner constant name := coalesce(
+    (select pg_get_userbyid(p.proowner) from pg_catalog.pg_proc p where p.oid = to_regprocedure('mdm._no_roles()')),
+    'mdm_owner');
+  -- In a copy that is not yet adopted, the stand-ins belong to the owner of the queue.
+  c_stand_in_owners constant name[] := array[c_owner, 'mdm_platform', 'mdm_entity_owner'] || array(
+    select pg_get_userbyid(c.relowner)
+    from pg_catalog.pg_class c
+    where c.oid = to_regclass('mdm.aa_job') and current_setting('mdm.adopting') <> '');
+  v_applied text[] := '{}';
+begin
+  if to_regclass('mdm.aa_schema_migration') is not null then
+    v_applied := array(select m.id from mdm.aa_schema_migration m);
+  end if;
+  perform set_config('mdm.obstacles', '[]', true),
+    set_config('mdm.owner', c_owner, true),
+    set_config('mdm.applied', v_applied::text, true);
+
+  perform set_config('mdm.platform', coalesce(jsonb_agg(e.entry || to_jsonb(o) order by e.place), '[]')::text, true)
+  from jsonb_array_elements(current_setting('mdm.contract')::jsonb) with ordinality e (entry, place)
+  cross join lateral (
+    select c.oid, pg_get_userbyid(c.relowner) = any (c_stand_in_owners)
+      and coalesce(obj_description(c.oid, 'pg_class') like '%stand-in%', false)
+    from pg_catalog.pg_class c
+    where c.oid = to_regclass('mdm.' || (e.entry ->> 'table'))
+    union all
+    select t.oid, pg_get_userbyid(t.typowner) = 'mdm_platform'
+    from pg_catalog.pg_type t
+    where t.typnamespace = to_regnamespace('mdm') and t.typname = e.entry ->> 'type') o (oid, is_stand_in);
+end
+$$;
