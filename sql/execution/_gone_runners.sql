@@ -40,8 +40,10 @@ comment on function mdm._longest_report_gap() is
 --
 -- A runner that was stopping when the server restarted is gone once its grace period is over. It needs no witness,
 -- because it will not reconnect.
-create or replace function mdm._gone_runners()
-returns table (runner_id text, has_stopped boolean)
+--
+-- This function also returns the runners that will be gone if they stay silent, so that explain_job can foresee it.
+create or replace function mdm._disconnected_runners()
+returns table (runner_id text, gone_at timestamptz, stopped_at timestamptz, needs_witness boolean)
 language plpgsql
 as $$
 declare
@@ -50,6 +52,9 @@ declare
   c_now constant timestamptz := clock_timestamp();
   v_pids int[];
 begin
+  if pg_is_in_recovery() then
+    return;  -- a standby does not know the sessions of its primary
+  end if;
   perform pg_stat_clear_snapshot();
   v_pids := array(select a.pid from pg_catalog.pg_stat_get_activity(null) a);
   return query
@@ -68,24 +73,38 @@ begin
       join mdm.aa_job_known_runner k on k.runner_id = r.runner_id
       where k.server_started_at = pg_postmaster_start_time()
         and k.backend_pids[1] = any (v_pids))
-    select d.runner_id, (d.grace_ends_at < c_now - c_time_to_exit) is true
+    -- A runner that has connected since its last announcement may be back, and about to announce itself.
+    select d.runner_id, greatest(d.seen_at, d.connected_since) + mdm._gone_after(), d.grace_ends_at + c_time_to_exit,
+      f.witnessed_since is null
     from disconnected d
-    where d.seen_at < c_now - mdm._gone_after()
-      and d.connected_since < c_now - mdm._gone_after()  -- else it may be back, and about to announce itself
-      and exists (
-        select
-        from fleet f
-        where f.witnessed_since < case when f.reconnected_at > d.seen_at then d.seen_at else c_now end)
+    cross join fleet f
+    where d.seen_at is not null
+      and d.connected_since is not null
+      and case when f.reconnected_at > d.seen_at then f.witnessed_since < d.seen_at else true end
     union all
-    select k.runner_id, true
+    select k.runner_id, k.grace_ends_at + c_time_to_exit, k.grace_ends_at + c_time_to_exit, false
     from mdm.aa_job_known_runner k
     where k.server_started_at <> pg_postmaster_start_time()
       and k.backend_pids is not null
-      and k.grace_ends_at < c_now - c_time_to_exit;
+      and k.grace_ends_at is not null;
 exception
   when insufficient_privilege then
     return;  -- a hosted server may hide the sessions, which must not prevent the recovery after stale_ttl
 end
+$$;
+
+comment on function mdm._disconnected_runners() is
+  'Returns the runners whose sessions have all ended, and from when each counts as gone if it has a witness. For a '
+  'runner that was stopping, stopped_at is when it would have released its jobs. Private.';
+
+create or replace function mdm._gone_runners()
+returns table (runner_id text, has_stopped boolean)
+language sql
+as $$
+  select d.runner_id, (d.stopped_at < clock_timestamp()) is true
+  from mdm._disconnected_runners() d
+  where d.gone_at < clock_timestamp()
+    and not d.needs_witness;
 $$;
 
 comment on function mdm._gone_runners() is
@@ -101,6 +120,8 @@ comment on function mdm._gone_runners() is
 -- But a runner that freezes while it is stopping outlives its grace period, and only its open sessions show that. A
 -- restart of the server ends those sessions. So after a restart, a job that must not overlap waits in spite of
 -- p_has_stopped.
+--
+-- An idempotent kind declares that an overlap does no harm, so only its jobs that must not run again wait.
 create or replace function mdm._may_recover_early(p_job mdm.aa_job, p_kind mdm.aa_job_kind, p_has_stopped boolean)
 returns boolean
 language plpgsql
@@ -109,7 +130,12 @@ parallel safe
 as $$
 declare
   c_default_ttl constant interval := interval '15 minutes';
+  c_may_run_again constant boolean :=
+    p_job.attempts < p_job.max_attempts and mdm._is_celery_task(p_kind.redact, p_job.payload) is not true;
 begin
+  if p_kind.idempotent and c_may_run_again then
+    return true;
+  end if;
   if p_kind.stale_ttl > c_default_ttl then
     return false;
   end if;
@@ -120,14 +146,13 @@ begin
       where k.runner_id = p_job.claimed_by
         and k.server_started_at = pg_postmaster_start_time());
   end if;
-  return p_has_stopped
-    or not (p_job.attempts >= p_job.max_attempts or mdm._is_celery_task(p_kind.redact, p_job.payload) is true);
+  return p_has_stopped or c_may_run_again;
 end
 $$;
 
 comment on function mdm._may_recover_early(mdm.aa_job, mdm.aa_job_kind, boolean) is
   'Returns whether a job whose runner is gone may be recovered before its stale_ttl is over. A kind opts out with a '
-  'stale_ttl above the default. Private.';
+  'stale_ttl above the default, unless it is idempotent. Private.';
 
 create or replace function mdm._recover_or_release(p_job_ids bigint[], p_together bigint[], p_stopped_runners text[])
 returns table (job_id bigint, outcome text)

@@ -38,23 +38,20 @@ comment on function mdm._slot_holders(mdm.aa_job, text, text[]) is
 create or replace function mdm._describe_silent_holder(p_job_ids bigint[])
 returns text
 language plpgsql
-stable
-parallel safe
 as $$
 begin
   return (
     with late as materialized (
-      select j.id, j.job_kind, j.claimed_by, coalesce(j.heartbeat_at, j.claimed_at) as seen_at
+      select j.id, j.claimed_by, coalesce(j.heartbeat_at, j.claimed_at) as seen_at
       from mdm.aa_job j
       where j.id = any (p_job_ids)
         and j.status::text = 'running'
         and coalesce(j.heartbeat_at, j.claimed_at) < clock_timestamp() - mdm._gone_after())
-    select format('the runner of job %s has been silent for %s, and may keep that job until %s; if it is dead, run '
+    select format('the runner of job %s has been silent for %s, and that job returns %s; if it is dead, run '
         '"jobrunner recover %s"', l.id, mdm._spoken(clock_timestamp() - r.seen_at),
-      date_trunc('second', l.seen_at + k.stale_ttl), mdm._process_of(r.runner_id))
+      mdm._describe_recovery(array[l.id]), mdm._process_of(r.runner_id))
     from late l
     join mdm._vanished_runners() r on r.runner_id = l.claimed_by
-    join mdm.aa_job_kind k on k.job_kind = l.job_kind
     where exists (select from late)
     order by l.seen_at, l.id
     limit 1);
@@ -93,8 +90,6 @@ comment on function mdm._describe_hold(bigint[], text) is
 create or replace function mdm._limit_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
 language plpgsql
-stable
-parallel safe
 as $$
 begin
   return query

@@ -66,13 +66,20 @@ comment on function mdm._vanished_runners() is
 create or replace function mdm._check_vanished_runners()
 returns setof mdm._incident
 language sql
-stable
-parallel safe
+set enable_seqscan = off
+set jit = off
 as $$
+  with vanished as materialized (select r.* from mdm._vanished_runners() r)
   select null as job_kind, 'vanished_runner' as name, null::uuid as tenant_id, sum(r.jobs)::bigint as amount,
-    format('%s%s, silent for %s, running jobs: %s', array_to_string((array_agg(r.runner_id order by r.seen_at))[:10],
-      ', '), ' and ' || nullif(greatest(count(*) - 10, 0), 0) || ' more',
-      date_trunc('second', clock_timestamp() - min(r.seen_at)), sum(r.jobs)) as value,
+    format('%s%s, silent for %s, running jobs: %s, which return %s',
+      array_to_string((array_agg(r.runner_id order by r.seen_at))[:10], ', '),
+      ' and ' || nullif(greatest(count(*) - 10, 0), 0) || ' more',
+      date_trunc('second', clock_timestamp() - min(r.seen_at)), sum(r.jobs),
+      mdm._describe_recovery(array(
+        select j.id
+        from mdm.aa_job_kind k
+        cross join lateral mdm._claimed_jobs(k.job_kind) j
+        where j.claimed_by in (select v.runner_id from vanished v)))) as value,
     case count(*)
       when 1 then format('A runner has vanished with its jobs. If it is dead, run "jobrunner recover %s".',
         mdm._process_of(min(r.runner_id)))
@@ -82,7 +89,7 @@ as $$
       case count(*) when 1 then 'Runner ' || mdm._process_of(min(r.runner_id)) else count(*) || ' runners' end,
       sum(r.jobs), case sum(r.jobs) when 1 then 'job' else 'jobs' end) as summary,
     min(r.seen_at) as since, null::bigint as job_id, 'vanished runner' as cause, true as is_critical
-  from mdm._vanished_runners() r
+  from vanished r
   having count(*) > 0;
 $$;
 

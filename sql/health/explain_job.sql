@@ -33,15 +33,13 @@ begin
         ('running'::mdm.job_status, 'running',
           format('running%s on %s since %s%s%s', case when v_job.run_alone then ' in isolation' end,
             v_job.claimed_by, date_trunc('second', v_job.claimed_at),
-            coalesce(
-              (select ', but that runner has vanished' from mdm._vanished_runners() r
-              where r.runner_id = v_job.claimed_by),
-              (select ', but that runner lacks connections' from mdm._live_runners() r
-              where r.runner_id = v_job.claimed_by and mdm._refused_since(r.runner_id) is not null)),
+            case when v_job.status = 'running' then ', but ' || mdm._describe_runner_trouble(v_job) end,
             (select ', progress ' || mdm._redact_progress(p_job_id, s.value)::text
             from mdm.aa_job_step s
             where s.job_id = p_job_id and s.name = 'progress')),
-          coalesce(v_job.heartbeat_at, v_job.claimed_at) + v_kind.stale_ttl),
+          (select least(t.stale_at, case when not t.needs_witness then t.early_at end)
+          from mdm._recovery_times(array[p_job_id]) t
+          where v_job.status = 'running')),
         ('done', 'finished',
           coalesce(v_job.last_error, format('done at %s%s', date_trunc('second', v_job.completed_at),
             ', and continued as #' || nullif(mdm._latest_job(p_job_id), p_job_id)::text)), null),

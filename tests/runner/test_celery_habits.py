@@ -30,6 +30,7 @@ def ship(order_id: int): ...
         ({"max_attempts": 1}, {"retry_on": (OSError,)}),
         ({"max_attempts": 1, "retry_on": OSError}, {}),
         ({}, {"max_attempts": 1, "base_delay": "5s"}),
+        ({"max_attempts": 1}, {"idempotent": True}),
     ],
 )
 def test_retry_setting_without_retries_warns_at_the_handler(defaults, own):

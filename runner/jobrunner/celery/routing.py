@@ -136,6 +136,9 @@ class Routing:
             raise UsageError(f'job_settings of {task.name} must be a dict, such as {{"max_running": 2}}')
         for name in settings.keys() & DECIDED_BY_CELERY.keys():
             raise UsageError(f"job_settings of {task.name} cannot have {name}: use Celery's {DECIDED_BY_CELERY[name]}")
+        if settings.get("idempotent"):
+            remedy = "to run it again sooner after a crash, shorten its stale_ttl"
+            raise UsageError(f"job_settings of {task.name} cannot have idempotent, which tasks ignore: {remedy}")
         per_second = 0 if self._app.conf.worker_disable_rate_limits else rate(task.rate_limit)
         if rate(task.rate_limit) and not per_second and "max_rate" not in settings:  # the burst goes with its rate
             settings = {name: value for name, value in settings.items() if name != "burst"}

@@ -4,31 +4,34 @@
 --
 -- Mails, webhooks and scans are fair kinds of one priority, so they take turns, and a backlog of one holds up neither
 -- the others nor another tenant. Imports and reindexes share a priority too, and take turns by giving way.
+--
+-- Imports and reindexes check their lease in each chunk, and index builds take a lock of their own. So a second run
+-- cannot harm the first, and these kinds are idempotent: after a crash, they do not wait for their long stale_ttl.
 create or replace procedure mdm._seed_kinds()
 language plpgsql
 as $$
 begin
   insert into mdm.aa_job_kind as k (
     job_kind, description, base_delay, max_delay, max_attempts, priority, stale_ttl, retention_done, audit_level,
-    tenant_required, fair, redact, step_function, cleanup_function)
+    tenant_required, fair, idempotent, redact, step_function, cleanup_function)
   values
     ('email_send', 'Send an email through the provider',
-      '30 s', '24 h', 16, 50, '5 min', '720 h', 'full', true, true, '{text,html,unsubscribe_url}', null,
+      '30 s', '24 h', 16, 50, '5 min', '720 h', 'full', true, true, false, '{text,html,unsubscribe_url}', null,
       'mdm.settle_emails'),
     ('bulk_import', 'Validate and commit the rows of an import',
-      '60 s', '6 h', 5, 120, '60 min', '720 h', 'full', true, true, '{}', null, 'mdm.settle_imports'),
+      '60 s', '6 h', 5, 120, '60 min', '720 h', 'full', true, true, true, '{}', null, 'mdm.settle_imports'),
     ('reindex', 'Rebuild the search vectors of a tenant and type',
-      '30 s', '6 h', 5, 120, '30 min', '168 h', 'full', false, false, '{}', 'mdm.reindex_step',
+      '30 s', '6 h', 5, 120, '30 min', '168 h', 'full', false, false, true, '{}', 'mdm.reindex_step',
       'mdm.forget_progress'),
     ('outbox_dispatch', 'Deliver pending events to webhook consumers',
-      '10 s', '1 h', 80, 50, '5 min', '24 h', 'exceptions', false, true, '{}', null, 'mdm.settle_outbox'),
+      '10 s', '1 h', 80, 50, '5 min', '24 h', 'exceptions', false, true, false, '{}', null, 'mdm.settle_outbox'),
     ('virus_scan', 'Scan an attachment',
-      '30 s', '6 h', 8, 50, '10 min', '168 h', 'full', true, true, '{}', null, 'mdm.settle_scans'),
+      '30 s', '6 h', 8, 50, '10 min', '168 h', 'full', true, true, false, '{}', null, 'mdm.settle_scans'),
     -- Its cleanup function also covers gin_backfill.
     ('index_sync', 'Create or drop the expression index of an attribute',
-      '5 min', '6 h', 3, 200, '120 min', '720 h', 'full', false, false, '{}', null, 'mdm.settle_index_status'),
+      '5 min', '6 h', 3, 200, '120 min', '720 h', 'full', false, false, true, '{}', null, 'mdm.settle_index_status'),
     ('gin_backfill', 'Build the partial GIN index of an entity type',
-      '5 min', '6 h', 3, 200, '240 min', '720 h', 'full', false, false, '{}', null, null)
+      '5 min', '6 h', 3, 200, '240 min', '720 h', 'full', false, false, true, '{}', null, null)
   on conflict (job_kind) do update
   set step_function = excluded.step_function,
     cleanup_function = excluded.cleanup_function

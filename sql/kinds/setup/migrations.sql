@@ -6,3 +6,4 @@
 \ir ../migrations/kinds_0005_webhook_gone.sql
 \ir ../migrations/kinds_0006_unsubscribe_url.sql
 \ir ../migrations/kinds_0007_data_types.sql
+\ir ../migrations/kinds_0008_idempotent.sql

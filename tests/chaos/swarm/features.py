@@ -28,6 +28,7 @@ SETTINGS: Final[dict[str, list[Any]]] = {
     "expires_after": [1, 3],
     "on_death": [REACTION],
     "react_to_cancel": [True],
+    "idempotent": [True],
     "retention_done": [0, 2],
     "retention_dlq": [0, 2],
     "retention_failed": [0, 2],
@@ -41,6 +42,7 @@ CHANGEABLE: Final[dict[str, Any]] = {
     "fair": False,
     "strict_order": False,
     "react_to_cancel": False,
+    "idempotent": False,
 }
 
 # The options of a job: feature -> the option, and the values to draw from.

@@ -87,7 +87,7 @@ def test_every_setting_can_be_removed(conn: Connection) -> None:
         "strict_order": True,
         "on_death": "other",
     }
-    special |= {"react_to_cancel": True}
+    special |= {"react_to_cancel": True, "idempotent": True}
     call(conn, "set_shared_limit", name="api")
     special |= {"shared_limit": "api"}
     for left_out in ("strict_order", "max_running_per_lock_key"):  # they exclude each other

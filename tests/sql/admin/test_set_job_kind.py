@@ -67,6 +67,7 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
         "key_limit_lowered_at": None,
         "max_rate_per_lock_key": None,
         "burst_per_lock_key": None,
+        "idempotent": False,
     }
 
 
@@ -100,6 +101,7 @@ def test_built_in_kinds_have_the_specified_settings(conn: Connection, expected: 
     assert found == expected
     assert (row["jitter"], row["retention_dlq"], row["retention_failed"]) == (0.1, None, None)
     assert row["enabled"]
+    assert row["idempotent"] == (row["job_kind"] in ("bulk_import", "reindex", "index_sync", "gin_backfill"))
     assert row["redact"] == (["text", "html", "unsubscribe_url"] if row["job_kind"] == "email_send" else [])
 
 

@@ -1,5 +1,7 @@
 """Recovery before the stale_ttl, from a runner that is silent and whose sessions have ended."""
 
+from datetime import timedelta
+
 import pytest
 from psycopg.types.json import Jsonb
 
@@ -161,6 +163,75 @@ def test_kind_opts_out_with_a_longer_stale_ttl(conn, runner, options):
     report(runner, "victim", **options)
     disconnect(conn, runner)
     assert recover_after(conn, 800) == {}
+
+
+@pytest.mark.parametrize("stale_ttl", ["15 minutes", "4 hours"])
+def test_idempotent_jobs_return_early_except_last_attempts_and_celery_tasks(conn, runner, stale_ttl):
+    jobs = [running(conn), *sensitive_jobs(conn)]
+    last_attempt, task = jobs[3], jobs[-1]
+    for each in jobs:
+        make_kind(conn, job(conn, each)["job_kind"], idempotent=True, stale_ttl=stale_ttl)
+    assert recover_after(conn, 100) == {}  # the runner is only silent
+    disconnect(conn, runner)
+    assert recover(conn) == {each: "pending" for each in jobs if each not in (last_attempt, task)}
+    assert recover_after(conn, 700) == {}
+    assert claim_one(conn, "single")["id"] == jobs[5]
+    assert violations(conn) == {}
+
+
+def test_idempotent_job_of_a_stopping_runner_frees_its_lock_key_after_a_restart(conn, runner):
+    job_id = running(conn, make_kind(conn, KIND, idempotent=True, stale_ttl="1 hour"), lock_key="key")
+    report(runner, "victim", grace_seconds=120)
+    restart_server(conn)
+    assert recover_after(conn, 121) == {}
+    assert recover_after(conn, 15) == {job_id: "pending"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "parameters", "options", "seconds"),
+    [
+        ({}, {}, {}, 60),
+        ({}, {"lock_key": "key"}, {}, 900),
+        ({}, {"lock_key": "key"}, {"grace_seconds": 300}, 315),
+        ({"stale_ttl": "30 seconds"}, {}, {}, 30),
+        ({"stale_ttl": "1 hour"}, {}, {}, 3600),
+        ({"stale_ttl": "1 hour", "idempotent": True}, {"lock_key": "key"}, {}, 60),
+        ({"stale_ttl": "1 hour", "idempotent": True}, {"max_attempts": 1}, {}, 3600),
+    ],
+)
+def test_explain_foresees_when_a_job_is_recovered(conn, runner, settings, parameters, options, seconds):
+    let_time_pass(conn, 50, reporting="%")
+    job_id = running(conn, make_kind(conn, KIND, **settings), **parameters)
+    report(runner, "victim", **options)
+    disconnect(conn, runner)
+    [reason] = call(conn, "explain_job", job_id=job_id)
+    assert "that runner is disconnected, and the job returns within about" in reason["detail"]
+    wait = reason["until"] - job(conn, job_id)["claimed_at"]
+    assert timedelta(seconds=seconds) <= wait < timedelta(seconds=seconds + 15)
+    assert recover_after(conn, seconds - 15) == {}
+    assert list(recover_after(conn, 16)) == [job_id]
+
+
+def test_explain_and_the_warning_say_how_soon_jobs_return(conn, connect, runner):
+    monitor = connect(role="mdm_monitor")
+    holder = running(conn, make_kind(conn, KIND, stale_ttl="1 hour"), lock_key="key")
+    waiting = enqueue(conn, KIND, lock_key="key")
+    call(conn, "announce_runner", runner_id="witness", kinds=[])
+    disconnect(conn, runner)
+    let_time_pass(conn, 120)
+    conn.execute("update mdm.aa_job_runner set expires_at = seen_at + interval '90 seconds'")
+
+    def waits():
+        texts = [call(monitor, "explain_job", job_id=each)[0]["detail"] for each in (holder, waiting)]
+        texts.append(value(monitor, "select value from mdm.job_warnings() where name = 'vanished_runner'"))
+        return {text.partition("within about ")[2].partition(";")[0] for text in texts}
+
+    assert waits() <= {"59 min", "58 min"}
+    make_kind(conn, KIND, idempotent=True)
+    assert waits() == {"60 s once another runner is up"}
+    register(conn, "witness")
+    let_time_pass(conn, 46, reporting="witness")
+    assert waits() == {"60 s"}
 
 
 def test_one_session_keeps_the_jobs_even_after_the_grace(conn, connect, runner):

@@ -25,12 +25,14 @@ from jobrunner.db.queries.copies import losses
 from jobrunner.db.queries.operator import job_health
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, SchemaError
+from jobrunner.formatting import duration
 from jobrunner.launcher import reworded
 from jobrunner.schema.objects import LOST_REMEDY, lost_relations, missing_objects, routine_names
 
 OK, SKIPPED, WARN, FAIL = "ok", "skipped", "warn", "fail"
 OLDEST_SERVER: Final = 150000
 SKEW_SECONDS: Final = 2.0
+NAMED_KINDS: Final = 4
 READS_ALL: Final = "bound login with pg_read_all_data"  # an item of v_job_health
 # The autovacuum settings of aa_job. Without them, dead rows make claims slow.
 VACUUM: Final = {"autovacuum_vacuum_scale_factor": "0.01", "autovacuum_vacuum_cost_delay": "0"}
@@ -277,11 +279,36 @@ def early_recovery(session: Session) -> Iterator[Finding]:
     elif may_list_sessions is False:
         obstacle = "the queue's owner may not call pg_stat_get_activity"
     else:
-        yield Finding("early recovery", OK, "possible for runners that connect this way")
+        yield _kinds_without_early_recovery(session)
         return
     found = f"the jobs of a killed runner cannot return early, and wait for their stale_ttl: {obstacle}"
     remedy = "give your kinds a shorter stale_ttl than the default of 15 minutes, such as two minutes"
+    try:
+        if waits := _long_waits(session, early=False):
+            remedy += f"; above all {waits}"
+    except errors.InsufficientPrivilege:
+        remedy += "; `jobrunner kinds` shows which have a longer one"
     yield Finding("early recovery", OK, found, remedy)
+
+
+def _kinds_without_early_recovery(session: Session) -> Finding:
+    """Name the kinds that opt out. A worker's login may not read their settings, and gets the rule instead."""
+    found = "possible for runners that connect this way"
+    try:
+        waits = _long_waits(session, early=True)
+    except errors.InsufficientPrivilege:
+        return Finding("early recovery", OK, f"{found}; a kind with a stale_ttl above 15 minutes must be idempotent")
+    if not waits:
+        return Finding("early recovery", OK, found)
+    remedy = "if a second run of their jobs is harmless, set idempotent; otherwise consider a shorter stale_ttl"
+    return Finding("early recovery", OK, f"{found}, but these kinds cannot return early: {waits}", remedy)
+
+
+def _long_waits(session: Session, *, early: bool) -> str:
+    """List the first few kinds whose jobs wait longer than the default after a crash, with that wait."""
+    kinds = session.run(inspect.slow_recoveries(early=early))
+    named = ", ".join(f"{kind} ({duration(wait.total_seconds())})" for kind, wait in kinds[:NAMED_KINDS])
+    return f"{named} and {len(kinds) - NAMED_KINDS} more" if len(kinds) > NAMED_KINDS else named
 
 
 def cron(session: Session) -> Iterator[Finding]:

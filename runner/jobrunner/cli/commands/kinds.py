@@ -92,5 +92,6 @@ def _traits(session: Session) -> dict[str, tuple[str, str]]:
         settings += [f"expires_after={kind.expires_after.total_seconds():.15g}s"] if kind.expires_after else []
         settings += [f"on_death={kind.on_death}"] if kind.on_death else []
         settings += ["react_to_cancel"] if kind.react_to_cancel else []
+        settings += ["idempotent"] if kind.idempotent else []
         traits[kind.job_kind] = (kind.queue or "-", ",".join(settings) or "-")
     return traits

@@ -254,7 +254,7 @@ def job_kinds() -> Call[list[Any]]:
              coalesce(paused_until > clock_timestamp(), false) as paused, paused_reason, priority, max_attempts, delays,
              stale_ttl, handler_timeout, retention_done, retention_dlq, retention_failed, audit_level, tenant_required,
              redact, fair, max_running, max_running_per_tenant, max_rate, max_rate_per_tenant, strict_order,
-             warn_after, queue, bulk_size, expires_after, on_death, react_to_cancel,
+             warn_after, queue, bulk_size, expires_after, on_death, react_to_cancel, idempotent,
              shared_limit, kind_burst as burst, burst_per_tenant, max_rate_per_lock_key, burst_per_lock_key,
              nullif(max_running_per_lock_key, 1) as max_running_per_lock_key
            from mdm.v_job_kind

@@ -47,6 +47,22 @@ def session_tracking() -> Call[Rows]:
     )
 
 
+def slow_recoveries(*, early: bool) -> Call[Rows]:
+    """Return the kinds whose jobs wait over 15 minutes after a crash, with the wait, longest first.
+
+    `early` says whether early recovery is possible. A schema that awaits its upgrade has no idempotent kinds.
+    """
+    return Call(
+        """select k.job_kind, k.stale_ttl
+           from mdm.v_job_kind k
+           where k.stale_ttl > interval '15 minutes'
+             and not (%(early)s and to_jsonb(k) @> '{"idempotent": true}')
+           order by k.stale_ttl desc, k.job_kind""",
+        list,
+        {"early": early},
+    )
+
+
 def roles() -> Call[Rows]:
     """Return the roles of the package: the name, whether the server has it, and whether the login has its rights."""
     return Call(

@@ -1,0 +1,7 @@
+"""The kind setting idempotent."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]
