@@ -7,19 +7,15 @@ from typing import Any, Final
 
 import typer
 
-from jobrunner.cli.output import CUT, cell, show, show_json, show_one
+from jobrunner.cli.output import show, show_json, show_one
 from jobrunner.formatting import duration
 
 REASON_FIELDS: Final = ("reason", "detail", "until")
 
 
 def show_reasons(reasons: Iterable[Any], *, as_json: bool = False) -> None:
-    """Print the rows of `explain_job`."""
-    rows = _reason_rows(reasons)
-    show(REASON_FIELDS, rows, as_json=as_json)
-    for reason, detail, _ in rows:
-        if reason == "waits for a signal" and len(detail) > CUT and not as_json:  # the table has cut off its command
-            typer.echo(cell(detail, cut=None))
+    """Print the rows of `explain_job`. A detail often ends in its remedy, so none is cut."""
+    show(REASON_FIELDS, _reason_rows(reasons), as_json=as_json, cut=None)
 
 
 def show_details(

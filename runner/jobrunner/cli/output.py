@@ -20,18 +20,24 @@ RED, YELLOW = ("dlq", "dead", "fail", "stuck"), ("failed", "cancelled", "paused"
 COLOURS: Final = dict.fromkeys(RED, "red") | dict.fromkeys(YELLOW, "yellow")
 
 
-def show(head: Sequence[str], rows: Sequence[Sequence[Any]], *, as_json: bool = False, one_line: bool = False) -> None:
+def show(
+    head: Sequence[str],
+    rows: Sequence[Sequence[Any]],
+    *,
+    as_json: bool = False,
+    one_line: bool = False,
+    cut: int | None = CUT,
+) -> None:
     """Print rows as a JSON array of objects, a table on a terminal (with `one_line` cut to its width), or columns."""
     if as_json:
         show_json([dict(zip(head, row, strict=True)) for row in rows])
     elif sys.stdout.isatty():
         from rich.console import Console
 
-        Console(file=sys.stdout).print(table(head, rows, one_line=one_line))
+        Console(file=sys.stdout).print(table(head, rows, one_line=one_line, cut=cut))
     else:
-        _columns(
-            [list(head), *([cell(value, _cut(name)) for name, value in zip(head, row, strict=True)] for row in rows)]
-        )
+        cuts = [_cut(name, cut) for name in head]
+        _columns([list(head), *([cell(value, most) for value, most in zip(row, cuts, strict=True)] for row in rows)])
     sys.stdout.flush()  # before the next line on stderr
 
 
@@ -96,7 +102,9 @@ def _columns(lines: Iterable[Sequence[str]]) -> None:
         print("  ".join(text.ljust(width) for text, width in zip(line, widths, strict=True)).rstrip())
 
 
-def table(head: Sequence[str], rows: Sequence[Sequence[Any]], *, one_line: bool = False) -> Table:
+def table(
+    head: Sequence[str], rows: Sequence[Sequence[Any]], *, one_line: bool = False, cut: int | None = CUT
+) -> Table:
     """Make a table that fits the terminal. Times are relative, and problems are coloured."""
     from rich.table import Table
     from rich.text import Text
@@ -110,7 +118,7 @@ def table(head: Sequence[str], rows: Sequence[Sequence[Any]], *, one_line: bool 
         made.add_row(
             *(
                 Text(
-                    _text(value, _cut(name)),
+                    _text(value, _cut(name, cut)),
                     style=_style(name, value),
                     justify="right" if type(value) is int else "left",
                     no_wrap=one_line,
@@ -122,9 +130,9 @@ def table(head: Sequence[str], rows: Sequence[Sequence[Any]], *, one_line: bool 
     return made
 
 
-def _cut(column: str) -> int | None:
+def _cut(column: str, cut: int | None) -> int | None:
     """Advice ends in the command to run, so it is never cut."""
-    return None if column in ("warning", "remedy") else CUT
+    return None if column in ("warning", "remedy") else cut
 
 
 def _text(value: Any, cut: int | None = CUT) -> str:
