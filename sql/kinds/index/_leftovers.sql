@@ -44,35 +44,3 @@ $$;
 
 comment on function mdm._enqueue_leftover_drops() is
   'Enqueues a job that drops each leftover index, unless one is unfinished. Private.';
-
-create or replace function mdm._leftover_warnings(p_job_kind text)
-returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
-language sql
-as $$
-  select 'leftover_index', null::uuid, 1::bigint, format('mdm.%I', l.index_name),
-    format('An invalid index is left from an interrupted build, and may refuse writes. A runner of %s drops it once '
-      'the open transactions on mdm.ddm_entity have ended.', l.job_kind)
-  from mdm._leftover_indexes() l
-  where l.job_kind = p_job_kind;
-$$;
-
-comment on function mdm._leftover_warnings(text) is 'Returns a warning for each leftover index of a kind. Private.';
-
--- mdm.job_warnings finds these two functions by their names.
-create or replace function mdm._index_sync_warnings()
-returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
-language sql
-as $$
-  select w.* from mdm._leftover_warnings('index_sync') w;
-$$;
-
-comment on function mdm._index_sync_warnings() is 'Warns about the leftover indexes of attributes. Private.';
-
-create or replace function mdm._gin_backfill_warnings()
-returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
-language sql
-as $$
-  select w.* from mdm._leftover_warnings('gin_backfill') w;
-$$;
-
-comment on function mdm._gin_backfill_warnings() is 'Warns about the leftover indexes of entity types. Private.';

@@ -53,6 +53,7 @@
 -- [index]
 \ir ../index/_definitions.sql
 \ir ../index/_leftovers.sql
+\ir ../index/_warnings.sql
 \ir ../index/_builds.sql
 \ir ../index/enqueue_index_sync.sql
 \ir ../index/enqueue_gin_backfill.sql
