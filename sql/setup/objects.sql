@@ -214,11 +214,14 @@ set mdm.objects_of_engine = '
   routine _describe_hold 2 _int8 text;
   routine _describe_jobs_ahead 3 int8 int4 text;
   routine _describe_position 3 aa_job aa_job_kind timestamptz;
+  routine _describe_recovery 1 _int8;
+  routine _describe_runner_trouble 1 aa_job;
   routine _describe_schedule 1 aa_job_schedule;
   routine _describe_silent_holder 1 _int8;
   routine _diagnose 2 aa_job aa_job_kind;
   routine _diagnose_holder 2 int8 text;
   routine _diagnose_repair 2 int8 int8;
+  routine _disconnected_runners 0;
   routine _divide_places 4 __claim_lane int4 _int8 jsonb;
   routine _draw_job_ids 1 __job_request;
   routine _draw_members 4 _int8 _int4 _text bool;
@@ -597,6 +600,7 @@ set mdm.objects_of_engine = '
   routine _recover_locked 2 _int8 _int8;
   routine _recover_or_release 3 _int8 _int8 _text;
   routine _recovery_note 1 text;
+  routine _recovery_times 1 _int8;
   routine _redact 3 jsonb _text int4;
   routine _redact_error 2 int8 text;
   routine _redact_progress 2 int8 jsonb;

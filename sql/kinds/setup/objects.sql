@@ -77,6 +77,7 @@ set mdm.objects_of_kinds = '
   routine _lock_import 2 int8 int8;
   routine _lock_import_type 1 aa_import;
   routine _lock_new_events 1 int4;
+  routine _lock_table_warnings 0;
   routine _lock_upload 1 uuid;
   routine _mark_events_dispatched 1 _int8;
   routine _match_attributes 1 aa_import;
