@@ -25,6 +25,7 @@ HEALTH = "(job_incidents|job_warnings|job_metrics|v_job_checks|v_job_health)"
 SHARED = [
     # Bookkeeping that keeps scans short
     r".*?: \w+ aa_job_(floor_note|survey|sweep|lock|wait_pass|wake_up_scan):",
+    r".*?: \w+ aa_cleanup_position:",
     # A kind's row has the limits of all tenants, and says whether any has a cool-down.
     r"(named|all)\+? .*?: \w+ aa_job_kind:",
     r"(bound \w+_cool_down|bound\+ (cleanup|heartbeat)_step) not ours: changed aa_job_kind:",

@@ -72,6 +72,8 @@ def test_table_has_the_columns_of_the_model(conn: Connection, table: str) -> Non
                 "job_kind_changed",
                 "job_schedule_changed",
                 "email_sent",
+                "attachment_scanned",
+                "email_suppressed",
             ],
         ),
     ],

@@ -43,29 +43,8 @@ $$;
 comment on function mdm._claimed_job(bigint, bigint, text[]) is
   'Returns the job that holds this lease. Errors: MJ001 lease lost, MJ005 wrong job kind. Private.';
 
--- Dead and stopped jobs are few, so cleanup functions start from them to find abandoned work. The plan is pinned, as in
--- find_jobs, so that maintenance does not scan the whole table.
-create or replace function mdm._dead_jobs(p_job_kind text)
-returns bigint[]
-language plpgsql
-stable
-parallel safe
-set enable_seqscan = off
-set jit = off
-as $$
-begin
-  return array(
-    select j.id
-    from mdm.aa_job j
-    where j.status in ('dlq', 'failed')
-      and j.job_kind = p_job_kind);
-end
-$$;
-
-comment on function mdm._dead_jobs(text) is 'Returns the IDs of a kind''s visible dead and cancelled jobs. Private.';
-
 -- Two queries, because "status in (...)" matches none of the partial indexes.
-create or replace function mdm._open_payloads(p_job_kind text, p_without bigint[])
+create or replace function mdm._open_payloads(p_job_kind text)
 returns setof jsonb
 language sql
 stable
@@ -75,7 +54,6 @@ as $$
   from mdm.aa_job j
   where j.job_kind = p_job_kind
     and j.status = 'pending'
-    and not exists (select from unnest(p_without) w (id) where w.id = j.id)
   union all
   select j.payload
   from mdm.aa_job j
@@ -83,5 +61,5 @@ as $$
     and j.status = 'running';
 $$;
 
-comment on function mdm._open_payloads(text, bigint[]) is
-  'Returns the payloads of a kind''s visible pending and running jobs, except the pending jobs in p_without. Private.';
+comment on function mdm._open_payloads(text) is
+  'Returns the payloads of a kind''s visible pending and running jobs. Private.';

@@ -50,7 +50,8 @@ as $$
     select
     from mdm.aa_email_suppression s
     where s.address = lower(p_address)
-      and (s.tenant_id is null or s.tenant_id = p_tenant_id));
+      -- "is true" keeps the planner from reading all of the tenant's addresses.
+      and (s.tenant_id is null or s.tenant_id = p_tenant_id) is true);
 $$;
 
 comment on function mdm._email_suppressed(uuid, text) is
@@ -66,6 +67,8 @@ create or replace function mdm._record_email(
   p_reply text)
 returns void
 language plpgsql
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   v_log mdm.aa_email_log;

@@ -9,6 +9,7 @@ create or replace function mdm._purge_email_log(
 returns record
 language plpgsql
 set enable_seqscan = off
+set enable_sort = off
 set enable_hashjoin = off
 set enable_mergejoin = off
 set jit = off
@@ -30,7 +31,7 @@ begin
       from mdm.aa_email_log o
       where o.id = any (array(select b.id from batch b))
         and greatest(o.created_at, o.sent_at) < p_before
-        and not exists (select from mdm.aa_job j where j.id = o.job_id)
+        and not exists (select from mdm.aa_job j where j.id = o.job_id offset 0)
       for update skip locked))
     returning l.id)
   select (select count(*) from deleted),

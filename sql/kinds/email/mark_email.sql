@@ -17,6 +17,7 @@ as $$
 declare
   v_job mdm.aa_job := mdm._claimed_job(p_job_id, p_lease_no, '{email_send}');
   v_log mdm.aa_email_log;
+  v_log_id bigint;
 begin
   perform mdm.require_isolation();
   perform mdm.require_visible_rows('{aa_email_suppression}', p_insert => '{aa_email_log, aa_audit_log}',
@@ -57,12 +58,17 @@ begin
   set status = excluded.status,
     error = excluded.error,
     refused = excluded.refused,
-    unknown_sends = excluded.unknown_sends;
+    unknown_sends = excluded.unknown_sends
+  returning l.id into v_log_id;
+  -- A retry or replay finds the recipient suppressed already.
+  if decision = 'suppressed' and v_log.status is distinct from 'suppressed' then
+    perform mdm._audit_job('email_suppressed', p_job_id, v_job.tenant_id, jsonb_build_object('email_log_id', v_log_id));
+  end if;
   return next;
 end
 $$;
 
 comment on function mdm.mark_email(bigint, bigint, text, text, text, text) is
   'Marks a recipient of a claimed email_send as sending, and returns a decision: send (with this Message-ID), sent, '
-  'suppressed, refused (in an earlier attempt) or unknown (two replies were lost, so do not send). Commit before you '
-  'call the provider. Errors: MJ001 lease lost, MJ005 wrong job kind.';
+  'suppressed (audited once as email_suppressed), refused (in an earlier attempt) or unknown (two replies were lost, '
+  'so do not send). Commit before you call the provider. Errors: MJ001 lease lost, MJ005 wrong job kind.';

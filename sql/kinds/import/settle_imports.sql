@@ -11,24 +11,26 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  v_job_ids bigint[] := coalesce(p_job_ids, mdm._dead_jobs('bulk_import'));
-  v_ids uuid[] := array(
-    with open_imports as materialized (
-      select mdm._uuid_of(o.payload ->> 'import_id') as import_id
-      from mdm._open_payloads('bulk_import', v_job_ids) o (payload)
-    )
-    select i.id
-    from mdm.aa_job d
-    join mdm.aa_import i on i.id = mdm._uuid_of(d.payload ->> 'import_id')
-    where d.id = any (v_job_ids)
-      and d.job_kind = 'bulk_import'
-      and i.tenant_id = d.tenant_id
-      and i.status in ('pending', 'running')
-      and not exists (select from open_imports o where o.import_id = i.id));
+  v_job_ids bigint[] := p_job_ids;
+  v_min_result int := 0;
+  v_ids uuid[];
   v_count int;
 begin
   perform mdm.require_isolation();
   perform mdm.require_visible_rows(p_update => '{aa_import}');
+  if p_job_ids is null then
+    select d.o_ids, d.o_min_result into v_job_ids, v_min_result from mdm._take_dead_jobs('bulk_import') d;
+  end if;
+  v_job_ids := array(
+    select d.id
+    from mdm.aa_job d
+    where d.id = any (v_job_ids)
+      and d.job_kind = 'bulk_import'
+      and (
+        select i.tenant_id = d.tenant_id and i.status in ('pending', 'running')
+        from mdm.aa_import i
+        where i.id = mdm._uuid_of(d.payload ->> 'import_id')));
+  v_ids := mdm._abandoned_objects('bulk_import', 'import_id', v_job_ids, p_job_ids);
   if p_job_ids is null then
     v_ids := array(select i.id from mdm.aa_import i where i.id = any (v_ids) for no key update skip locked);
   end if;
@@ -44,19 +46,13 @@ begin
 
   -- The platform's own policies may hide other tenants' imports from a bound login.
   if p_job_ids is null and mdm.bound_tenants() is null then
-    with deleted as (
-      delete from mdm.aa_import_state s
-      where not exists (select from mdm.aa_import i where i.id = s.import_id)
-      returning s.import_id
-    )
-    delete from mdm.aa_import_link l
-    where l.import_id = any (array(select d.import_id from deleted d));
+    perform mdm._forget_deleted_imports();
   end if;
-  return v_count;
+  return greatest(v_count, v_min_result);
 end
 $$;
 
 comment on function mdm.settle_imports(bigint[]) is
-  'Cleanup function of bulk_import. Marks the imports of these jobs (NULL: all dead jobs) as failed unless '
-  'another job covers them, and returns their number. A replay resumes the import. With NULL, it also removes the '
-  'state of deleted imports.';
+  'Cleanup function of bulk_import. Marks the imports of these jobs as failed unless another job covers them, and '
+  'returns their number. A replay resumes the import. With NULL, it takes the next batch of dead jobs, and returns at '
+  'least 500 if it should be called again. It then also removes the state of some deleted imports.';

@@ -4,6 +4,8 @@ returns table (storage_key text, size_bytes bigint)
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   v_job record;
@@ -14,7 +16,8 @@ begin
     select a.storage_key, a.size_bytes
     from mdm.ddm_attachment a
     where a.id = v_job.attachment_id
-      and a.tenant_id = v_job.tenant_id;
+      and (a.tenant_id = v_job.tenant_id) is true;  -- not through the index of tenants
+
 end
 $$;
 

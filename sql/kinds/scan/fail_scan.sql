@@ -10,6 +10,8 @@ returns boolean
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   v_job record;
@@ -23,7 +25,7 @@ begin
     virus_scan_result = mdm.cut_bytes(p_error, 1000),
     scanned_at = case when v_is_final then clock_timestamp() end
   where a.id = v_job.attachment_id
-    and a.tenant_id = v_job.tenant_id
+    and (a.tenant_id = v_job.tenant_id) is true  -- not through the index of tenants
     and a.storage_key = p_storage_key
     and a.size_bytes = p_size_bytes
     -- A repeated scan replaces an earlier result only if it has failed permanently.

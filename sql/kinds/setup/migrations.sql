@@ -7,3 +7,4 @@
 \ir ../migrations/kinds_0006_unsubscribe_url.sql
 \ir ../migrations/kinds_0007_data_types.sql
 \ir ../migrations/kinds_0008_idempotent.sql
+\ir ../migrations/kinds_0009_cleanup_position.sql

@@ -2,6 +2,7 @@
 
 -- [privileges on the platform's tables]
 \ir ../../setup/act_as/installer.sql
+\ir ../platform/audit_actions.sql
 \ir ../platform/ddm_entity_ddl.sql
 \ir ../../setup/act_as/owner.sql
 
@@ -9,6 +10,9 @@
 \ir ../common/_input.sql
 \ir ../common/_data_types.sql
 \ir ../common/_jobs.sql
+\ir ../common/_positions.sql
+\ir ../common/_dead_jobs.sql
+\ir ../common/_audit.sql
 \ir ../common/_seed.sql
 
 -- [email]
@@ -48,6 +52,7 @@
 \ir ../import/list_imports.sql
 \ir ../import/export_import_rejects.sql
 \ir ../import/import_rejected_rows.sql
+\ir ../import/_forget_deleted_imports.sql
 \ir ../import/settle_imports.sql
 
 -- [index]
@@ -60,6 +65,7 @@
 \ir ../index/sync_index.sql
 \ir ../index/wants_index.sql
 \ir ../index/fail_index.sql
+\ir ../index/_abandoned_builds.sql
 \ir ../index/settle_index_status.sql
 \ir ../index/lock_index_builds.sql
 
@@ -73,6 +79,7 @@
 \ir ../outbox/replay_deliveries.sql
 \ir ../outbox/give_up_deliveries.sql
 \ir ../outbox/wake_outbox.sql
+\ir ../outbox/_compaction.sql
 \ir ../outbox/compact_outbox.sql
 \ir ../outbox/settle_outbox.sql
 \ir ../outbox/enable_webhook_endpoint.sql

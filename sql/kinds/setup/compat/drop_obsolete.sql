@@ -2,6 +2,8 @@
 drop function if exists
   mdm._abandon_emails(bigint[], boolean),
   mdm._build_vectors(uuid[]),
+  mdm._dead_jobs(text),
+  mdm._open_payloads(text, bigint[]),
   mdm._end_events(bigint[]),
   mdm._plan_deliveries(int),
   mdm._reindex_place(mdm.aa_job, uuid),

@@ -202,7 +202,7 @@ def test_maintenance_that_saw_the_job_dead_leaves_the_mark_of_its_replay(conn: C
     """It knows the job as dead, which was replayed, claimed and marked meanwhile: the answer is still to come."""
     send_email(conn, tenant)
     fail(conn, claim_one(conn, "email_send"), retryable=False)
-    dead = value(conn, "select mdm._dead_jobs('email_send')")
+    dead = value(conn, "select o_ids from mdm._take_dead_jobs('email_send')")
     call(conn, "replay_job", job_id=dead[0])
     claimed = claim_one(conn, "email_send")
     mark(conn, claimed)

@@ -1,0 +1,17 @@
+-- The platform may own the enum audit_action and lack a label that the installer may not add. The job then works
+-- without that entry. The action is text, because a statement that names a missing label cannot even be planned.
+create or replace function mdm._audit_job(p_action text, p_job_id bigint, p_tenant_id uuid, p_payload jsonb)
+returns void
+language plpgsql
+as $$
+begin
+  if exists (
+    select from pg_catalog.pg_enum e where e.enumtypid = 'mdm.audit_action'::regtype and e.enumlabel = p_action::name)
+  then
+    perform mdm.write_audit(p_action::mdm.audit_action, null, p_tenant_id, 'job', p_job_id::text, p_payload);
+  end if;
+end
+$$;
+
+comment on function mdm._audit_job(text, bigint, uuid, jsonb) is
+  'Writes an audit entry about a job, if the enum audit_action has that label. Private.';
