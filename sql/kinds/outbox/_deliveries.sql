@@ -1,4 +1,7 @@
 -- The life of a delivery, which is one event for one endpoint.
+--
+-- A delivery is looked up with "(event_id, endpoint_id) between key and key", which only the primary key can answer.
+-- Given two equalities and stale statistics, the planner may read all deliveries of the endpoint for each lookup.
 
 -- A delivery belongs to the lease that claimed it, and is free again once that job finishes or is recovered. A
 -- tenant-bound login cannot see other tenants' jobs, so it must assume that their leases hold. Testing status =
@@ -24,84 +27,6 @@ $$;
 comment on function mdm._holds_lease(bigint, bigint) is
   'Returns whether a job runs under this lease, or may do so because it is hidden from this login. Returns false for '
   'NULL. Private.';
-
--- Locks the oldest new events. If they fill the batch, other tenants' events may wait behind a backlog, so further
--- batches follow without the tenants that have had one.
-create or replace function mdm._lock_new_events(p_batch_size int)
-returns bigint[]
-language plpgsql
-set enable_sort = off
-set jit = off
-as $$
-declare
-  c_most_batches constant int := 4;
-  v_ids bigint[] := array[]::bigint[];
-  v_served uuid[] := array[]::uuid[];
-begin
-  for i in 1 .. c_most_batches loop
-    select v_ids || array_agg(e.id), v_served || array_agg(distinct e.tenant_id)
-    into v_ids, v_served
-    from (
-      select o.id, o.tenant_id
-      from mdm.aa_outbox_event o
-      where o.planned_at is null
-        and o.dispatched_at is null
-        and array_position(v_served, o.tenant_id) is null  -- unlike ALL, it also matches events without a tenant
-      order by o.id
-      limit p_batch_size
-      for no key update skip locked) e;
-    exit when cardinality(v_ids) < i * p_batch_size;
-  end loop;
-  return v_ids;
-end
-$$;
-
-comment on function mdm._lock_new_events(int) is
-  'Locks the next events that need deliveries, at most p_batch_size of each tenant, and returns their IDs. Private.';
-
--- Creates a delivery for each endpoint that subscribes to a new event, even while a 410 has disabled it. Each event has
--- its own planned_at, because a cursor over IDs would skip events that commit late.
-create or replace function mdm._create_deliveries(p_limit int)
-returns int
-language plpgsql
-as $$
-declare
-  v_ids bigint[];
-  v_events int;
-begin
-  v_ids := mdm._lock_new_events(p_limit);
-  with events as materialized (
-    select o.id, o.tenant_id, o.event_type
-    from mdm.aa_outbox_event o
-    where o.id = any (v_ids)
-    order by o.id
-  ),
-  planned as (
-    insert into mdm.aa_webhook_delivery (event_id, endpoint_id, available_at)
-    select e.id, w.id, clock_timestamp()
-    from events e
-    join mdm.aa_webhook_endpoint w on w.tenant_id = e.tenant_id
-    where (w.enabled or exists (select from mdm.aa_webhook_gone g where g.endpoint_id = w.id))
-      and (w.event_types = '{}' or e.event_type = any (w.event_types))
-    returning event_id
-  ),
-  -- An event without subscribers is dispatched at once.
-  noted as (
-    update mdm.aa_outbox_event o
-    set planned_at = clock_timestamp(),
-      dispatched_at = case when o.id not in (select p.event_id from planned p) then clock_timestamp() end
-    where o.id = any (array(select e.id from events e))
-    returning o.id
-  )
-  select count(*)
-  into v_events
-  from noted;
-  return v_events;
-end
-$$;
-
-comment on function mdm._create_deliveries(int) is
-  'Creates the deliveries of new events, in batches of p_limit, and returns the number of events. Private.';
 
 -- Updates only the deliveries that this lease still holds. Others may belong to another job by now.
 create or replace function mdm._store_deliveries(p_job_id bigint, p_lease_no bigint, p_results jsonb)
@@ -134,10 +59,9 @@ begin
     completed_at = case when r.error is null or d.attempts + 1 >= k.max_attempts then clock_timestamp() end
   from results r
   join mdm.aa_job_kind k on k.job_kind = 'outbox_dispatch'
-  where d.event_id = r.event_id
-    and d.endpoint_id = r.endpoint_id
-    and d.job_id = p_job_id
-    and d.lease_no = p_lease_no
+  where (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
+    -- With "=", the planner would start from the claimed deliveries, and compare each with every result.
+    and (d.job_id, d.lease_no) is not distinct from (p_job_id, p_lease_no)
   returning d.event_id, d.endpoint_id, r.status is not null;
 end
 $$;
@@ -166,7 +90,8 @@ begin
       select
       from mdm.aa_webhook_delivery d
       where d.event_id = o.id
-        and d.completed_at is null);
+        and d.completed_at is null
+      offset 0);
 end
 $$;
 

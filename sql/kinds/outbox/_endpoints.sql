@@ -32,8 +32,7 @@ begin
       else not exists (
         select
         from mdm.aa_webhook_delivery d
-        where d.event_id = r.event_id
-          and d.endpoint_id = r.endpoint_id
+        where (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
           and d.attempts > 0
           and (d.response_status is null or d.response_status in (429, 502, 504))
         offset 0)
@@ -60,7 +59,7 @@ begin
       bool_or(r.status in (429, 502, 504) or (r.status = 503 and r.retry_after is not null)) as is_overloaded,
       mdm._retry_after(max(r.retry_after)) as retry_after
     from jsonb_to_recordset(p_results) as r (endpoint_id uuid, status int, error text, retry_after double precision)
-    where r.endpoint_id = any (p_endpoint_ids)
+    where (r.endpoint_id in (select unnest(p_endpoint_ids))) is true  -- a hash lookup
       and (r.status is not null or r.error is not null)
     group by r.endpoint_id
     order by r.endpoint_id
@@ -115,26 +114,53 @@ comment on function mdm._update_endpoints(uuid[], jsonb) is
 
 -- Once an endpoint is enabled again, switching it off is the operator's decision. Locking the endpoint keeps a
 -- concurrent 410 from being forgotten.
-create or replace function mdm._delete_gone_marks()
+create or replace function mdm._delete_gone_marks(p_endpoint_ids uuid[])
 returns void
 language plpgsql
 as $$
+declare
+  c_marked constant uuid[] := array(
+    select g.endpoint_id from mdm.aa_webhook_gone g where g.endpoint_id = any (p_endpoint_ids));
 begin
+  if c_marked = '{}' then
+    return;
+  end if;
   delete from mdm.aa_webhook_gone m
   where m.endpoint_id = any (
     array(
       select w.id
       from mdm.aa_webhook_endpoint w
-      where w.id = any (array(select g.endpoint_id from mdm.aa_webhook_gone g))
+      where w.id = any (c_marked)
         and w.enabled
       for no key update skip locked)
     || array(
       select g.endpoint_id
       from mdm.aa_webhook_gone g
-      where not exists (select from mdm.aa_webhook_endpoint w where w.id = g.endpoint_id)
+      where g.endpoint_id = any (c_marked)
+        and not exists (select from mdm.aa_webhook_endpoint w where w.id = g.endpoint_id offset 0)
       for update skip locked));
 end
 $$;
 
-comment on function mdm._delete_gone_marks() is
-  'Deletes the rows of aa_webhook_gone whose endpoints were enabled or deleted. Private.';
+comment on function mdm._delete_gone_marks(uuid[]) is
+  'Deletes the rows of aa_webhook_gone for those of these endpoints that were enabled or deleted. Private.';
+
+create or replace function mdm._delete_next_gone_marks()
+returns void
+language plpgsql
+set enable_sort = off
+as $$
+declare
+  c_limit constant int := 100;
+  c_from constant uuid := coalesce(
+    (mdm._read_position('gone endpoints') ->> 'from')::uuid, '00000000-0000-0000-0000-000000000000');
+  c_batch constant uuid[] := array(
+    select g.endpoint_id from mdm.aa_webhook_gone g where g.endpoint_id >= c_from order by 1 limit c_limit + 1);
+begin
+  perform mdm._delete_gone_marks(c_batch);
+  perform mdm._save_position('gone endpoints', jsonb_build_object('from', c_batch[c_limit + 1]));
+end
+$$;
+
+comment on function mdm._delete_next_gone_marks() is
+  'Calls _delete_gone_marks for the next 100 rows of aa_webhook_gone. Private.';

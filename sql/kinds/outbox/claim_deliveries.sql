@@ -1,6 +1,11 @@
 -- Claims deliveries in a short transaction of their own, so that nothing is locked while the handler posts. They belong
 -- to the job's lease, and are free again if the job loses it. A tenant-bound login claims only for its tenants'
 -- endpoints.
+--
+-- Until a vacuum, finished events and deliveries leave entries at the start of their indexes, and a search from there
+-- would slow down as the job goes on. So the session remembers where each search began to find something, and the
+-- same lease starts there for a second. That can miss what has changed meanwhile, so an empty result always comes from
+-- a search of everything.
 create or replace function mdm.claim_deliveries(
   p_job_id bigint,
   p_lease_no bigint,
@@ -12,6 +17,8 @@ security definer
 set search_path = pg_catalog, pg_temp
 -- A plan that was cached while the tables were empty must not scan them.
 set enable_seqscan = off
+-- Only an index scan marks the dead entries that it passes.
+set enable_bitmapscan = off
 set enable_hashjoin = off
 set enable_mergejoin = off
 set plan_cache_mode = force_generic_plan
@@ -19,10 +26,16 @@ set jit = off
 as $$
 #variable_conflict use_column
 declare
-  v_now timestamptz;
-  v_planned int;
+  c_most_batches constant int := 4;
+  c_setting constant text := 'mdm.outbox_scan';
+  c_lifetime constant interval := interval '1 second';
+  c_limit constant int := coalesce(p_limit, 8);
+  v_scan record;
+  v_is_whole boolean;
+  v_planned_at timestamptz;
+  v_batch record;
+  v_waiting_ids uuid[];
   v_cutover timestamptz;
-  v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   if coalesce(p_limit, 8) not between 1 and 1000 or coalesce(p_per_endpoint, 4) not between 1 and 1000 then
     perform mdm._refuse('MJ005', 'p_limit or p_per_endpoint is out of range',
@@ -39,56 +52,46 @@ begin
   if not found then
     insert into mdm.aa_webhook_id_cutover default values returning cutover_at into v_cutover;
   end if;
-  perform mdm._delete_gone_marks();
-  -- Create deliveries for 1,000 events at a time, until there is something to post.
-  loop
-    v_planned := mdm._create_deliveries(1000);
-    v_now := clock_timestamp();
-    -- The lookups are not plain joins: with the statistics of an emptied table, those would scan it once for each row.
+  select s.lease_no, s.began_at, s.event_from, s.search_after, s.endpoint_ids, s.starts
+  into v_scan
+  from jsonb_to_record(coalesce(nullif(current_setting(c_setting, true), ''), '{}')::jsonb) s (
+    lease_no bigint, began_at timestamptz, event_from bigint, search_after bigint, endpoint_ids uuid[],
+    starts timestamptz[]);
+  v_is_whole := (v_scan.lease_no = p_lease_no
+    and clock_timestamp() between v_scan.began_at and v_scan.began_at + c_lifetime) is not true;
+
+  -- Plan one batch of events at a time, until there is something to post.
+  for v_batch_no in 1 .. c_most_batches loop
+    v_planned_at := clock_timestamp();
+    v_batch := mdm._plan_events(case when not v_is_whole then v_scan.event_from end, v_scan.search_after);
+    v_scan.event_from := v_batch.o_from;
+    v_scan.search_after := v_batch.o_search_after;
+    if v_is_whole then
+      v_scan.lease_no := p_lease_no;
+      v_scan.began_at := clock_timestamp();
+      select array_agg(w.id), array_agg(w.id) filter (where w.is_due), array_agg(w.first_at) filter (where w.is_due)
+      into v_waiting_ids, v_scan.endpoint_ids, v_scan.starts
+      from (
+        select e.id, e.first_at, greatest(e.first_at, e.paused_until) <= v_scan.began_at + c_lifetime as is_due
+        from mdm._waiting_endpoints() e
+        where e.enabled
+        order by e.first_at, e.id) w;
+      perform mdm._delete_gone_marks(v_waiting_ids);
+    else
+      select v_scan.endpoint_ids || array_agg(n.id), v_scan.starts || array_agg(v_planned_at)
+      into v_scan.endpoint_ids, v_scan.starts
+      from unnest(v_batch.o_endpoint_ids) n (id)
+      where n.id not in (select unnest(v_scan.endpoint_ids));
+    end if;
+    perform set_config(c_setting, to_jsonb(v_scan)::text, false);
+
     return query
     with due as materialized (
       select d.event_id, d.endpoint_id, d.available_at
-      from mdm.aa_webhook_endpoint w
-      cross join lateral (
-        -- One job at a time posts to an endpoint. After a failure, the endpoint is probed with a single post.
-        select case
-            when bool_or(p.job_id <> p_job_id) then 0
-            when w.failures > 0 then 1
-            else coalesce(p_per_endpoint, 4)
-          end - count(*) as posts
-        from mdm.aa_webhook_delivery p
-        left join lateral (
-          select j.id, j.lease_no, j.claimed_at, j.completed_at from mdm.aa_job j where j.id = p.job_id
-          offset 0) j on true
-        where p.endpoint_id = w.id
-          and p.job_id is not null
-          -- The same test as mdm._holds_lease, without a function call for each row.
-          and case when j.id is null then v_tenant_ids is not null
-            else j.lease_no = p.lease_no and j.claimed_at is not null and j.completed_at is null end
-      ) room
-      cross join lateral (
-        select c.event_id, c.endpoint_id, c.available_at
-        from mdm.aa_webhook_delivery c
-        where c.endpoint_id = w.id
-          and c.status in ('pending', 'failed')
-          and c.available_at <= v_now
-          and not exists (
-            select
-            from mdm.aa_job j
-            where j.id = c.job_id
-              and j.lease_no = c.lease_no
-              and j.claimed_at is not null
-              and j.completed_at is null)
-          and (v_tenant_ids is null or c.job_id is null or exists (select from mdm.aa_job j where j.id = c.job_id))
-        order by c.available_at, c.event_id
-        limit greatest(least(room.posts, coalesce(p_limit, 8)), 0)
-        for no key update skip locked
-      ) d
-      where w.enabled
-        and (w.paused_until is null or w.paused_until <= v_now)
-        and (v_tenant_ids is null or w.tenant_id = any (v_tenant_ids))
+      from mdm._lock_due_deliveries(
+        p_job_id, c_limit, coalesce(p_per_endpoint, 4), v_scan.endpoint_ids, v_scan.starts) d
       order by d.available_at, d.event_id
-      limit coalesce(p_limit, 8)
+      limit c_limit
     ),
     -- Limit the total size, because the runner keeps all bodies in memory.
     sized as materialized (
@@ -102,10 +105,9 @@ begin
       update mdm.aa_webhook_delivery d
       set job_id = p_job_id,
         lease_no = p_lease_no
-      where d.event_id = any (array(select s.event_id from sized s))
-        -- "is true" makes this a hash lookup.
-        and ((d.event_id, d.endpoint_id) in (
-          select s.event_id, s.endpoint_id from sized s where s.bytes_before < 8388608)) is true
+      from sized s
+      where (d.event_id, d.endpoint_id) between (s.event_id, s.endpoint_id) and (s.event_id, s.endpoint_id)
+        and s.bytes_before < 8388608
       returning d.event_id, d.endpoint_id, d.available_at
     )
     select t.event_id, t.endpoint_id, w.url, w.secret, i.webhook_id,
@@ -127,13 +129,20 @@ begin
         || case when o.planned_at >= v_cutover then to_char(o.created_at at time zone 'UTC', '_YYYYMMDDHH24MISSUS')
           else '' end
     ) i (webhook_id);
-    exit when found or v_planned < 1000;
+    if found or (v_is_whole and not v_batch.o_has_more) then
+      return;
+    end if;
+    v_is_whole := not v_batch.o_has_more;
   end loop;
+  -- The caller takes an empty result for the end of its work, so another job must continue. If the caller is still
+  -- waiting for posts, that job wakes it.
+  perform mdm._enqueue_dispatch_unless_due();
 end
 $$;
 
 comment on function mdm.claim_deliveries(bigint, bigint, int, int) is
   'Creates deliveries for new events and claims up to p_limit due ones under the job''s lease. The job holds at most '
   'p_per_endpoint per endpoint, or one after a pause. Skips endpoints that another job serves, and tenants that the '
-  'login may not see. Sign and post body unchanged. Errors: MJ001 lease lost, MJ005 limit outside 1 to 1,000 or wrong '
-  'job kind.';
+  'login may not see. Sign and post body unchanged. If it finds nothing to post in about 4,000 new events, it returns '
+  'no row, and ensures that another outbox_dispatch is due for the rest. Errors: MJ001 lease lost, MJ005 limit outside '
+  '1 to 1,000 or wrong job kind.';

@@ -7,6 +7,10 @@ returns boolean
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
+-- A plan that was cached while the tables were empty must not scan them.
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
 as $$
 declare
   c_now constant timestamptz := clock_timestamp();
@@ -29,14 +33,14 @@ begin
   -- record_deliveries, which locks the endpoint last.
   update mdm.aa_webhook_delivery d
   set available_at = c_now
-  where d.endpoint_id = p_endpoint_id
-    and d.event_id = any (array(
-      select c.event_id
-      from mdm.aa_webhook_delivery c
-      where c.endpoint_id = p_endpoint_id
-        and c.status = 'failed'
-        and c.available_at > c_now
-      for no key update skip locked));
+  from unnest(array(
+    select c.event_id
+    from mdm.aa_webhook_delivery c
+    where c.endpoint_id = p_endpoint_id
+      and c.status = 'failed'
+      and c.available_at > c_now
+    for no key update skip locked)) e (id)
+  where (d.event_id, d.endpoint_id) between (e.id, p_endpoint_id) and (e.id, p_endpoint_id);
   if not found and not v_was_held_back then
     return false;
   end if;

@@ -12,21 +12,8 @@ declare
   v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
-  perform mdm.require_visible_rows('{aa_webhook_delivery, aa_webhook_endpoint}');
-  select min(greatest(d.available_at, w.paused_until))
-  into v_due
-  from mdm.aa_webhook_endpoint w
-  cross join lateral (
-    select c.available_at
-    from mdm.aa_webhook_delivery c
-    where c.endpoint_id = w.id
-      and c.status in ('pending', 'failed')
-      and not mdm._holds_lease(c.job_id, c.lease_no)
-    order by c.available_at, c.event_id
-    limit 1
-  ) d
-  where w.enabled
-    and (v_tenant_ids is null or w.tenant_id = any (v_tenant_ids));
+  perform mdm.require_visible_rows('{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
+  v_due := case when mdm._has_new_events('infinity') then clock_timestamp() else mdm._next_delivery_at() end;
   if v_due is null or not mdm._is_enabled('outbox_dispatch') then
     return null;
   end if;
@@ -39,6 +26,6 @@ end
 $$;
 
 comment on function mdm.enqueue_next_dispatch(bigint, bigint) is
-  'Ensures that an outbox_dispatch runs when the next unclaimed delivery is due, and returns that time. Returns NULL '
-  'if none is left or the kind is disabled. Call it at the end of a run. Errors: MJ001 lease lost, MJ005 wrong job '
-  'kind.';
+  'Ensures that an outbox_dispatch runs when the next new event or unclaimed delivery is due, and returns that time. '
+  'Returns NULL if none is left or the kind is disabled. Call it at the end of a run. Errors: MJ001 lease lost, MJ005 '
+  'wrong job kind.';

@@ -8,6 +8,8 @@ security definer
 set search_path = pg_catalog, pg_temp
 -- A plan that was cached while the tables were empty must not scan them.
 set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_sort = off
 set enable_hashjoin = off
 set enable_mergejoin = off
 set plan_cache_mode = force_generic_plan
@@ -17,23 +19,21 @@ as $$
 declare
   v_now timestamptz := clock_timestamp();
   v_events bigint[];
-  v_tenant_ids uuid[] := mdm.bound_tenants();
 begin
   perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   perform mdm._check_row_limit(p_limit);
-  perform mdm._delete_gone_marks();
+  perform mdm._delete_next_gone_marks();
   with stalled as materialized (
-    select w.id, case when w.enabled then 'does not answer' else 'answered 410' end as cause,
+    select w.id, w.first_at, case when w.enabled then 'does not answer' else 'answered 410' end as cause,
       -- At most a year, in case the attempts are practically unlimited.
       make_interval(
         secs => least(k.max_attempts * extract(epoch from k.max_delay), 31536000)::double precision) as max_wait
     from mdm.aa_job_kind k
-    join mdm.aa_webhook_endpoint w on case
+    join mdm._waiting_endpoints() w on case
       when w.enabled then w.failures >= k.max_attempts
-      else exists (select from mdm.aa_webhook_gone g where g.endpoint_id = w.id)
+      else exists (select from mdm.aa_webhook_gone g where g.endpoint_id = w.id offset 0)
     end
     where k.job_kind = 'outbox_dispatch'
-      and (v_tenant_ids is null or w.tenant_id = any (v_tenant_ids))
   ),
   waiting as materialized (
     select d.event_id, d.endpoint_id, s.max_wait, s.cause
@@ -43,6 +43,7 @@ begin
       from mdm.aa_webhook_delivery c
       where c.endpoint_id = s.id
         and c.status in ('pending', 'failed')
+        and c.available_at >= s.first_at
         and c.available_at < v_now - s.max_wait
         and not mdm._holds_lease(c.job_id, c.lease_no)
       order by c.available_at, c.event_id
@@ -60,8 +61,7 @@ begin
       lease_no = null,
       completed_at = v_now
     from waiting w
-    where d.event_id = w.event_id
-      and d.endpoint_id = w.endpoint_id
+    where (d.event_id, d.endpoint_id) between (w.event_id, w.endpoint_id) and (w.event_id, w.endpoint_id)
     returning d.event_id)
   select array_agg(g.event_id)
   into v_events

@@ -37,10 +37,8 @@ begin
   from jsonb_to_recordset(p_results) as r (event_id bigint, endpoint_id uuid, status int, error text)
   where r.status is null
     and r.error is null
-    and d.event_id = r.event_id
-    and d.endpoint_id = r.endpoint_id
-    and d.job_id = p_job_id
-    and d.lease_no = p_lease_no;
+    and (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
+    and (d.job_id, d.lease_no) is not distinct from (p_job_id, p_lease_no);
 
   perform mdm._update_endpoints(v_endpoints, v_endpoint_results);
   perform mdm._mark_events_dispatched(v_events);

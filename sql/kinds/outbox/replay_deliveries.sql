@@ -10,8 +10,14 @@ returns int
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
+-- A plan that was cached while the tables were empty must not scan them.
+set enable_seqscan = off
+set enable_sort = off
+set plan_cache_mode = force_generic_plan
+set jit = off
 as $$
 declare
+  c_last_id constant bigint := 9223372036854775807;
   v_events bigint[];
   v_tenant_id uuid;
   v_tenant_ids uuid[] := mdm.bound_tenants();
@@ -32,7 +38,7 @@ begin
     from mdm.aa_webhook_delivery c
     where c.endpoint_id = p_endpoint_id
       and c.status = 'dlq'
-      and (p_event_id is null or c.event_id = p_event_id)
+      and c.event_id between coalesce(p_event_id, -c_last_id) and coalesce(p_event_id, c_last_id)
     order by c.event_id
     limit coalesce(p_limit, 1000));
   perform
@@ -46,9 +52,9 @@ begin
       attempts = 0,
       available_at = clock_timestamp(),
       completed_at = null
-    where d.endpoint_id = p_endpoint_id
-      and d.event_id = any (v_events)
-      and d.status = 'dlq'
+    from unnest(v_events) e (id)
+    where (d.event_id, d.endpoint_id) between (e.id, p_endpoint_id) and (e.id, p_endpoint_id)
+      and (d.status = 'dlq') is true
     returning d.event_id)
   select array_agg(r.event_id order by r.event_id)
   into v_events

@@ -72,6 +72,8 @@
 -- [outbox]
 \ir ../outbox/_endpoints.sql
 \ir ../outbox/_deliveries.sql
+\ir ../outbox/_new_events.sql
+\ir ../outbox/_due.sql
 \ir ../outbox/enqueue_outbox_dispatch.sql
 \ir ../outbox/claim_deliveries.sql
 \ir ../outbox/record_deliveries.sql

@@ -2,6 +2,9 @@
 drop function if exists
   mdm._abandon_emails(bigint[], boolean),
   mdm._build_vectors(uuid[]),
+  mdm._create_deliveries(int),
+  mdm._delete_gone_marks(),
+  mdm._lock_new_events(int),
   mdm._dead_jobs(text),
   mdm._open_payloads(text, bigint[]),
   mdm._end_events(bigint[]),

@@ -605,7 +605,7 @@ def test_webhook_id_of_an_event_planned_before_the_upgrade_stays(conn: Connectio
     conn.execute("delete from mdm.aa_webhook_id_cutover")
     make_endpoint(conn, tenant)
     event_id = make_event(conn, tenant)
-    conn.execute("select mdm._create_deliveries(10)")
+    conn.execute("select mdm._plan_events(null, null)")
     assert [one["webhook_id"] for one in take(conn, claimed_dispatch(conn))] == [f"evt_{event_id}"]
 
 

@@ -17,7 +17,7 @@ def test_claim_reads_the_backlog_once_and_not_once_per_delivery(fresh_dsn, conne
     tenant = make_tenant(conn)
     make_endpoint(conn, tenant, "http://127.0.0.1/")
     make_events(conn, tenant, 300)
-    conn.execute("select mdm._create_deliveries(1000)")
+    conn.execute("select mdm._plan_events(null, null)")
     for table in ("aa_webhook_delivery", "aa_outbox_event", "aa_webhook_endpoint"):
         conn.execute(f"delete from mdm.{table}")
         conn.execute(f"analyze mdm.{table}")

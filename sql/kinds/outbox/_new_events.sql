@@ -1,0 +1,218 @@
+-- Creating the deliveries of new events, in bounded batches.
+
+-- Other tenants' events must not wait behind a backlog, but no index finds them. So this looks at the newest events,
+-- and at the next part of the backlog, and returns where the next search continues.
+create or replace function mdm._lock_other_tenants_events(
+  p_served uuid[],
+  p_after bigint,
+  p_search_after bigint,
+  out o_ids bigint[],
+  out o_search_after bigint)
+returns record
+language plpgsql
+set enable_sort = off
+set jit = off
+as $$
+declare
+  c_searched constant int := 5000;
+  c_newest constant int := 1000;
+  c_limit constant int := 1000;
+  c_no_tenant constant uuid := uuid '00000000-0000-0000-0000-000000000000';
+  c_search_after constant bigint := greatest(p_after, p_search_after);
+  c_last_id constant bigint := (select o.id from mdm.aa_outbox_event o order by o.id desc limit 1);
+  v_ids bigint[];
+  v_tenant_ids uuid[];
+begin
+  select array_agg(e.id), array_agg(e.tenant_id)
+  into v_ids, v_tenant_ids
+  from (
+    (select o.id, o.tenant_id
+      from mdm.aa_outbox_event o
+      where o.planned_at is null
+        and o.dispatched_at is null
+        and o.id > c_search_after
+      order by o.id
+      limit c_searched)
+    union all
+    (select o.id, o.tenant_id
+      from mdm.aa_outbox_event o
+      where o.planned_at is null
+        and o.dispatched_at is null
+        and o.id > greatest(p_after, c_last_id - c_newest)
+      order by o.id
+      limit c_newest)) e;
+  o_search_after := case when v_ids[c_searched] <= c_last_id - c_newest then v_ids[c_searched] end;
+
+  v_ids := array(
+    select e.id
+    from (
+      select distinct u.id, u.tenant_id
+      from unnest(v_ids, v_tenant_ids) u (id, tenant_id)
+      where coalesce(u.tenant_id, c_no_tenant) not in (select coalesce(s.id, c_no_tenant) from unnest(p_served) s (id))
+    ) e
+    order by row_number() over (partition by e.tenant_id order by e.id), e.id
+    limit c_limit);
+  o_ids := array(
+    select o.id
+    from mdm.aa_outbox_event o
+    where o.id = any (v_ids)
+      and coalesce(o.planned_at, o.dispatched_at) is null
+    for no key update skip locked);
+end
+$$;
+
+comment on function mdm._lock_other_tenants_events(uuid[], bigint, bigint) is
+  'Locks up to 1,000 new events after p_after whose tenants are not in p_served. Private.';
+
+-- Creates a delivery for each endpoint that subscribes to an event, even while a 410 has disabled it. A tenant may have
+-- hundreds of endpoints, so the events take turns by tenant until the batch is full.
+create or replace function mdm._insert_deliveries(
+  p_event_ids bigint[],
+  out o_events int,
+  out o_endpoint_ids uuid[])
+returns record
+language plpgsql
+as $$
+declare
+  c_most_deliveries constant int := 10000;
+  c_tenant_ids constant uuid[] := mdm.bound_tenants();
+begin
+  with topics as materialized (
+    select t.tenant_id, t.event_ids, array(
+        select w.id
+        from mdm.aa_webhook_endpoint w
+        where w.tenant_id = t.tenant_id
+          and (w.enabled or exists (select from mdm.aa_webhook_gone g where g.endpoint_id = w.id offset 0))
+          and (w.event_types = '{}' or t.event_type = any (w.event_types))) as endpoint_ids
+    from (
+      select o.tenant_id, o.event_type, array_agg(o.id) as event_ids
+      from mdm.aa_outbox_event o
+      where o.id = any (p_event_ids)
+      group by o.tenant_id, o.event_type) t
+  ),
+  events as materialized (
+    select s.id, s.tenant_id, s.endpoint_ids
+    from (
+      select r.id, r.tenant_id, r.endpoint_ids,
+        sum(cardinality(r.endpoint_ids)) over (order by r.turn, r.id) - cardinality(r.endpoint_ids) as deliveries_before
+      from (
+        select e.id, t.tenant_id, t.endpoint_ids, row_number() over (partition by t.tenant_id order by e.id) as turn
+        from topics t
+        cross join unnest(t.event_ids) e (id)) r) s
+    where s.deliveries_before < c_most_deliveries
+    order by s.id
+  ),
+  inserted as (
+    insert into mdm.aa_webhook_delivery (event_id, endpoint_id, available_at)
+    select e.id, w.id, clock_timestamp()
+    from events e
+    cross join unnest(e.endpoint_ids) w (id)
+  ),
+  -- An event without subscribers is dispatched at once.
+  planned as (
+    update mdm.aa_outbox_event o
+    set planned_at = clock_timestamp(),
+      dispatched_at = case
+        when o.id in (select e.id from events e where e.endpoint_ids = '{}') then clock_timestamp()
+      end
+    where o.id = any (array(select e.id from events e))
+    returning o.id
+  )
+  select count(*), array(
+      select distinct w.id
+      from topics t
+      cross join unnest(t.endpoint_ids) w (id)
+      where c_tenant_ids is null or t.tenant_id = any (c_tenant_ids))
+  into o_events, o_endpoint_ids
+  from planned;
+end
+$$;
+
+comment on function mdm._insert_deliveries(bigint[]) is
+  'Creates about 10,000 deliveries at most for these locked events. Returns how many events it has planned, and the '
+  'subscribers that the login may see. Private.';
+
+-- Each event has its own planned_at, because a cursor over IDs would skip events that commit late. p_from only lets a
+-- busy job skip the index entries of the events that it has planned.
+create or replace function mdm._plan_events(
+  p_from bigint,
+  p_search_after bigint,
+  out o_has_more boolean,
+  out o_from bigint,
+  out o_search_after bigint,
+  out o_endpoint_ids uuid[])
+returns record
+language plpgsql
+set enable_sort = off
+set jit = off
+as $$
+declare
+  c_limit constant int := 1000;
+  c_from constant bigint := coalesce(p_from, -9223372036854775807);
+  v_ids bigint[];
+  v_tenant_ids uuid[];
+  v_others record;
+  v_planned int;
+begin
+  select array_agg(e.id), array_agg(e.tenant_id)
+  into v_ids, v_tenant_ids
+  from (
+    select o.id, o.tenant_id
+    from mdm.aa_outbox_event o
+    where o.planned_at is null
+      and o.dispatched_at is null
+      and o.id >= c_from
+    order by o.id
+    limit c_limit
+    for no key update skip locked) e;
+  if v_ids is null then
+    o_has_more := false;
+    o_from := coalesce(p_from, (select o.id from mdm.aa_outbox_event o order by o.id desc limit 1));
+    return;
+  end if;
+  o_from := v_ids[1];
+  o_has_more := cardinality(v_ids) = c_limit;
+  if o_has_more then
+    v_others := mdm._lock_other_tenants_events(v_tenant_ids, v_ids[c_limit], p_search_after);
+    v_ids := v_ids || v_others.o_ids;
+    o_search_after := v_others.o_search_after;
+  end if;
+  select i.o_events, i.o_endpoint_ids into v_planned, o_endpoint_ids from mdm._insert_deliveries(v_ids) i;
+  o_has_more := o_has_more or v_planned < cardinality(v_ids);
+end
+$$;
+
+comment on function mdm._plan_events(bigint, bigint) is
+  'Creates the deliveries of the next 1,000 new events from p_from, and of some other tenants'' events behind them. '
+  'Returns whether more may be left, where to continue, and the endpoints concerned. Private.';
+
+-- Reads only the oldest events. Any dispatch job plans everybody's events, so a backlog counts for a bound login too,
+-- whose own events may be behind it.
+create or replace function mdm._has_new_events(p_before timestamptz)
+returns boolean
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_sort = off
+set jit = off
+as $$
+declare
+  c_limit constant int := 1000;
+  c_tenant_ids constant uuid[] := mdm.bound_tenants();
+begin
+  return exists (
+    select
+    from (
+      select o.tenant_id, o.created_at, row_number() over (order by o.id rows unbounded preceding) as place
+      from mdm.aa_outbox_event o
+      where o.planned_at is null
+        and o.dispatched_at is null
+      order by o.id
+      limit c_limit) e
+    where e.created_at < p_before
+      and (c_tenant_ids is null or e.tenant_id = any (c_tenant_ids) or e.place = c_limit));
+end
+$$;
+
+comment on function mdm._has_new_events(timestamptz) is
+  'Returns whether an event from before p_before still waits for its deliveries to be created. Private.';
