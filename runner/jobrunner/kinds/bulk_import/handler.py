@@ -13,12 +13,11 @@ import psycopg
 from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
 from jobrunner.job import Context, Job
 from jobrunner.kinds.bulk_import.db import ImportChunk, fail_import, import_blocker, import_chunk
-from jobrunner.kinds.chunk_sizes import first_rows, give_way, is_resuming
+from jobrunner.kinds.chunk_sizes import first_size, give_way, is_resuming
 
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5
 FIRST_ROWS: Final = 125  # few, because the cost of a row is not known yet, and a job cannot give way within a chunk
-MAX_ROWS: Final = 5000
 # Classes of SQLSTATE that say nothing about a row: connection, transaction, login, rights and names, resources, locks,
 # an operator's intervention, the system, other servers, a lost lease. Whatever else the database or a trigger of the
 # platform answers, refuses a row.
@@ -63,7 +62,7 @@ def _wait_for_turn(job: Job, ctx: Context) -> None:
 def _import(job: Job, ctx: Context) -> None:
     """Import chunk after chunk. Smaller chunks isolate a row that the database refuses, until it is alone."""
     has_started = is_resuming(job)
-    rows = first_rows(job, FIRST_ROWS)
+    size = first_size(job, FIRST_ROWS, CHUNK_SECONDS)
     ctx.give_way()  # the first call only tells the runner, which can then ask during the first chunk
     while True:
         ctx.raise_if_cancelled()
@@ -71,17 +70,17 @@ def _import(job: Job, ctx: Context) -> None:
             with nullcontext() if has_started else _first_statement(ctx):
                 has_started = True
                 began = monotonic()
-                done = _chunk(job, ctx, rows)
+                done = _chunk(job, ctx, size.rows)
         except BadRow as error:
-            if rows > 1:
-                rows = max(1, rows // 8)
+            if size.rows > 1:
+                size.rows = max(1, size.rows // 8)
                 continue
             done = _chunk(job, ctx, 1, reject=str(error))
         if done.is_last:
             ctx.logger.info("import_done")
             return
-        rows = next_rows(rows, monotonic() - began)
-        give_way(job, ctx, rows)
+        size.adjust(monotonic() - began)
+        give_way(job, ctx, size)
 
 
 @contextmanager
@@ -94,12 +93,6 @@ def _first_statement(ctx: Context) -> Iterator[None]:
         yield
     finally:
         _first_statements.release()
-
-
-def next_rows(rows: int, seconds: float) -> int:
-    """Return the size of the next chunk, after a chunk of `rows` rows took `seconds`."""
-    fitting = int(rows * CHUNK_SECONDS / max(seconds, 0.001))
-    return max(1, min(fitting, 2 * rows, MAX_ROWS))
 
 
 def _chunk(job: Job, ctx: Context, rows: int, reject: str | None = None) -> ImportChunk:

@@ -9,13 +9,12 @@ import psycopg
 
 from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
 from jobrunner.job import Context, Job
-from jobrunner.kinds.chunk_sizes import first_rows, give_way
+from jobrunner.kinds.chunk_sizes import first_size, give_way
 from jobrunner.kinds.reindex.db import ReindexChunk, reindex_chunk
 
 # A chunk locks its rows until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.15
 FIRST_ROWS: Final = 500
-MAX_ROWS: Final = 5000
 # A transaction that holds a row usually ends soon. If it does not, the worker takes another job.
 POLL_SECONDS: Final = 0.05
 MAX_WAIT_SECONDS: Final = 2.0
@@ -28,30 +27,25 @@ def reindex(job: Job, ctx: Context) -> None:
     The last chunk finishes the job. Raises PermanentError for a bad payload, and Snooze when another transaction
     holds a row for too long, or to give way to other jobs.
     """
-    rows = first_rows(job, FIRST_ROWS)
+    size = first_size(job, FIRST_ROWS, CHUNK_SECONDS)
     stuck_since: float | None = None
     ctx.give_way()  # the first call only tells the runner, which can then ask during the first chunk
     while True:
         ctx.raise_if_cancelled()
         began = monotonic()
-        done = _chunk(job, ctx, rows)
+        done = _chunk(job, ctx, size.rows)
         if done.is_last:
             ctx.logger.info("reindex_done")
             return
         ended = monotonic()
         if done.blocked_by is None:
-            rows, stuck_since = next_rows(rows, ended - began), None
+            size.adjust(ended - began)
+            stuck_since = None
         else:
             stuck_since = ended if stuck_since is None or done.rows_rebuilt else stuck_since
             wait(ended - stuck_since, done.blocked_by)
         if done.blocked_by is None or done.rows_rebuilt:
-            give_way(job, ctx, rows)
-
-
-def next_rows(rows: int, seconds: float) -> int:
-    """Return the size of the next chunk, after a chunk of `rows` rows took `seconds`."""
-    fitting = int(rows * CHUNK_SECONDS / max(seconds, 0.001))
-    return max(1, min(fitting, 2 * rows, MAX_ROWS))
+            give_way(job, ctx, size)
 
 
 def wait(stuck_seconds: float, blocked_by: str) -> None:

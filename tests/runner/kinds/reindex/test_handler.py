@@ -19,7 +19,7 @@ from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.errors import Cancelled, PermanentError, Snooze
 from jobrunner.job import Job
 from jobrunner.kinds import HANDLERS
-from jobrunner.kinds.reindex.handler import CHUNK_SECONDS, FIRST_ROWS, MAX_ROWS, next_rows, reindex
+from jobrunner.kinds.reindex.handler import FIRST_ROWS, reindex
 
 Connect = Callable[..., Connection]
 
@@ -205,19 +205,3 @@ def test_reindex_passes_other_errors_on(conn: Connection, worker: Connection, te
             reindex(running, LentContext(worker, running))
     finally:
         conn.execute("alter table mdm.ddm_entity drop constraint never_stale")
-
-
-@pytest.mark.parametrize(
-    ("rows", "seconds", "expected"),
-    [
-        (1000, CHUNK_SECONDS, 1000),
-        (1000, CHUNK_SECONDS * 2, 500),
-        (1000, CHUNK_SECONDS / 10, 2000),
-        (MAX_ROWS, CHUNK_SECONDS / 10, MAX_ROWS),
-        (1000, 0.0, 2000),
-        (1, 60.0, 1),
-        (1, 0.0, 2),
-    ],
-)
-def test_next_rows_aims_at_chunks_of_equal_time(rows: int, seconds: float, expected: int) -> None:
-    assert next_rows(rows, seconds) == expected
