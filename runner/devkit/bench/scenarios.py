@@ -12,7 +12,6 @@ from enqueueing import enqueue
 from fair import fair
 from fanouts import fan_out
 from fleets import fleet
-from imports import import_rows
 from incidents import incidents
 from kit import Bench
 from limits import limits
@@ -20,8 +19,8 @@ from noops import drain
 from orm_jobs import orm, orm_backlog, orm_network
 from pages import dashboard
 from pickups import pickup
+from platform_jobs import platform
 from rates import rates
-from reindexing import reindex
 from retention import retention
 from scaling import scale
 from slow_jobs import slow_job
@@ -68,11 +67,10 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "sweep": sweep,
     "fan-out": fan_out,
     "retention": retention,
-    "import": import_rows,
+    "platform": platform,
     "import-file": import_file,
     "import-xlsx": import_xlsx,
     "webhooks": webhooks,
-    "reindex": reindex,
     "processes": processes,
     "celery": celery,
     "databases": databases,

@@ -18,7 +18,7 @@ from typing import Any, Final
 from xml.sax.saxutils import escape
 
 import psycopg
-from imports import TYPE, register
+from cities import TYPE, register
 from kit import Bench
 from openpyxl import Workbook, load_workbook
 

@@ -45,8 +45,8 @@ def _deliver(bench: Bench, events: int, settings: Mapping[str, str], silent_endp
         psycopg.connect(dsn, autocommit=True) as conn,
     ):
         if silent_endpoints:
-            _fill(conn, silent.getsockname()[1], silent_endpoints, SILENT_EVENTS)
-        _fill(conn, consumer.port, 1, events)
+            add_events(conn, silent.getsockname()[1], silent_endpoints, SILENT_EVENTS)
+        add_events(conn, consumer.port, 1, events)
         environ = {"JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.1", **settings}
         with bench.runner(dsn, "--drain", kinds="outbox_dispatch", environ=environ) as process:
             while consumer.posts < events and process.poll() is None:
@@ -64,7 +64,7 @@ def _deliver(bench: Bench, events: int, settings: Mapping[str, str], silent_endp
     return float(events / seconds)
 
 
-def _fill(conn: psycopg.Connection[Any], port: int, endpoints: int, events: int) -> None:
+def add_events(conn: psycopg.Connection[Any], port: int, endpoints: int, events: int) -> None:
     """Write the events as business transactions do, some in each commit."""
     [(tenant,)] = conn.execute("insert into mdm.aa_tenant (id) values (gen_random_uuid()) returning id").fetchall()
     conn.execute(
