@@ -18,7 +18,7 @@ from jobrunner.db.queries.removal import SchemaObject
 from jobrunner.errors import JobrunnerError
 from jobrunner.schema.files import PHASES, migration_files, phase_files
 from jobrunner.schema.install import require_schema
-from jobrunner.schema.objects import STAND_IN_MIGRATIONS, created_by
+from jobrunner.schema.objects import STAND_IN_MIGRATIONS, created_by, routine_names
 from jobrunner.schema.session import Connection, check_upgrade, exclusive_session
 
 YOYO_TABLES: Final = {("table", name) for name in ("_yoyo_log", "_yoyo_migration", "_yoyo_version", "yoyo_lock")}
@@ -37,7 +37,7 @@ class Removal:
 def uninstall(dsn: Dsn, *, dry_run: bool = False) -> Removal:
     """Remove the job system in one transaction. The roles stay, because other databases may use them.
 
-    The platform's tables stay too, unless all of them are our stand-ins and hold no data of the application.
+    The platform's tables stay too, unless all of them are our stand-ins and the application does not use them.
     Raises JobrunnerError while jobs are pending or running, or if other objects depend on ours.
     """
     with exclusive_session(dsn) as conn, conn.transaction():
@@ -102,7 +102,9 @@ def _is_unused_stand_in(conn: Connection, item: SchemaObject) -> bool:
         return True
     # Without roles the application's tables have our owner too. The comment tells them apart.
     is_stand_in = bookkeeping.uses_roles(conn) or "stand-in" in item.comment
-    return is_stand_in and not removal.has_platform_rows(conn, item)
+    if not is_stand_in or removal.has_platform_rows(conn, item):
+        return False
+    return not removal.has_platform_functions(conn, item, routine_names())
 
 
 def _drop(conn: Connection, objects: Sequence[SchemaObject]) -> None:

@@ -6,11 +6,12 @@ returns trigger
 language plpgsql
 as $$
 begin
-  new.search_vector := mdm._entity_search_vector(new.attributes, array(
+  new.search_vector := mdm._search_vector(new, array(
     select a.attribute_key
     from mdm.ddm_entity_type_attribute a
     where a.entity_type_id = new.entity_type_id
-      and a.searchable));
+      and a.searchable
+    order by a.attribute_key));
   return new;
 end
 $$;

@@ -64,38 +64,60 @@ comment on function mdm._reindex_type(jsonb) is
   'Returns the ID of the entity type in a reindex payload, or NULL for all types. Errors: MJ005 invalid payload. '
   'Private.';
 
--- If the searchable attributes change while a reindex runs or waits to retry, the rows that it has rebuilt are out of
--- date. The digest detects that.
+-- If the searchable attributes or the vector's function change while a reindex runs or waits to retry, the rows that it
+-- has rebuilt are out of date. The digest detects that.
 create or replace function mdm._reindex_digest(p_tenant_id uuid, p_entity_type_id uuid)
 returns text
-language sql
+language plpgsql
 stable
 parallel safe
 as $$
-  select md5(concat_ws('|', 'tenant', p_tenant_id, 'type', p_entity_type_id, 'searchable', (
+declare
+  v_searchable jsonb;
+begin
+  if p_entity_type_id is null then
     select jsonb_agg(jsonb_build_array(a.entity_type_id, a.attribute_key) order by a.entity_type_id, a.attribute_key)
+    into v_searchable
     from mdm.ddm_entity_type_attribute a
-    where a.searchable
-      and (p_entity_type_id is null or a.entity_type_id = p_entity_type_id))));
+    where a.searchable;
+  else
+    select jsonb_agg(jsonb_build_array(p_entity_type_id, k.key) order by k.place)
+    into v_searchable
+    from unnest(mdm._searchable_keys(p_entity_type_id)) with ordinality k (key, place);
+  end if;
+  return md5(concat_ws('|', 'tenant', p_tenant_id, 'type', p_entity_type_id, 'searchable', v_searchable,
+    pg_get_functiondef(mdm._search_vector_function())));
+end
 $$;
 
 comment on function mdm._reindex_digest(uuid, uuid) is
-  'Returns a digest of a reindex''s tenant, type and searchable attributes. NULL means all tenants or all types. '
-  'Private.';
+  'Returns a digest of a reindex''s tenant, type, searchable attributes and vector function. NULL means all tenants or '
+  'all types. Private.';
 
 -- The position is a step of the job. Each chunk saves it in the transaction that rebuilds its rows, so after a crash
 -- the job resumes from the last committed chunk. If the digest has changed, it starts over.
+--
+-- The digest of all types grows with their number. So while a reindex of all types stays within one type, it compares
+-- only that type's digest. mdm.reindex_chunk compares the whole before it ends the job.
 create or replace function mdm._start_or_resume_reindex(p_job mdm.aa_job, p_entity_type_id uuid)
 returns jsonb
 language plpgsql
 as $$
 declare
   v_position jsonb := mdm.save_step(p_job.id, p_job.lease_no, 'reindex');
-  -- Read the digest before the writers: any writer that used older attributes holds its lock by then.
-  v_digest text := mdm._reindex_digest(p_job.tenant_id, p_entity_type_id);
+  v_type_digest text;
+  v_digest text;
 begin
-  if v_position ->> 'digest' = v_digest then
+  if p_entity_type_id is null and v_position ? 'after' then
+    v_type_digest := mdm._reindex_digest(p_job.tenant_id, (v_position -> 'after' ->> 1)::uuid);
+  end if;
+  if v_position ->> 'type_digest' = v_type_digest then
     return v_position;
+  end if;
+  -- Read the digest before the writers: any writer that used older attributes holds its lock by then.
+  v_digest := mdm._reindex_digest(p_job.tenant_id, p_entity_type_id);
+  if v_position ->> 'digest' = v_digest then
+    return v_position || jsonb_build_object('type_digest', v_type_digest);
   end if;
   return mdm.save_step(p_job.id, p_job.lease_no, 'reindex', jsonb_build_object(
     'digest', v_digest, 'waits_for', mdm._entity_writers(),
@@ -106,45 +128,3 @@ $$;
 comment on function mdm._start_or_resume_reindex(mdm.aa_job, uuid) is
   'Returns the position of a reindex: its counts, its last row, and the transactions that it waits for. Saves a new '
   'one when a pass starts. Private.';
-
--- Both bounds are row comparisons, so that one query can use the index on (tenant, type, id) for any scope. A UUID has
--- no successor to start from, so the previous chunk's last row is read again and filtered out.
-create or replace function mdm._reindex_rows(
-  p_tenant_id uuid,
-  p_entity_type_id uuid,
-  p_place jsonb,
-  p_limit int,
-  out tenant_ids uuid[],
-  out entity_type_ids uuid[],
-  out ids uuid[])
-returns record
-language plpgsql
-stable
-parallel safe
-as $$
-declare
-  c_first constant uuid := uuid '00000000-0000-0000-0000-000000000000';
-  c_last constant uuid := uuid 'ffffffff-ffff-ffff-ffff-ffffffffffff';
-  v_after uuid[] := array(select a.id::uuid from jsonb_array_elements_text(p_place -> 'after') a (id));
-begin
-  select array_agg(n.tenant_id), array_agg(n.entity_type_id), coalesce(array_agg(n.id), '{}')
-  into tenant_ids, entity_type_ids, ids
-  from (
-    select e.tenant_id, e.entity_type_id, e.id
-    from mdm.ddm_entity e
-    where (e.tenant_id, e.entity_type_id, e.id) >= (
-        coalesce(v_after[1], p_tenant_id, c_first),
-        coalesce(v_after[2], p_entity_type_id, c_first),
-        coalesce(v_after[3], c_first))
-      and (e.tenant_id, e.entity_type_id) <= (coalesce(p_tenant_id, c_last), coalesce(p_entity_type_id, c_last))
-      and (p_entity_type_id is null or e.entity_type_id = p_entity_type_id)
-      and e.id is distinct from v_after[3]
-    order by e.tenant_id, e.entity_type_id, e.id
-    limit p_limit
-  ) n;
-end
-$$;
-
-comment on function mdm._reindex_rows(uuid, uuid, jsonb, int) is
-  'Returns the next p_limit rows after a position, ordered by (tenant, type, id). NULL means all tenants or all types. '
-  'Private.';

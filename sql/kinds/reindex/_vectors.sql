@@ -1,6 +1,6 @@
 -- Computing search vectors, and updating a chunk of them.
 
--- The one definition of the search vector, shared by reindex and the trigger on ddm_entity.
+-- The default, which a platform can replace with mdm.set_search_vector_function.
 create or replace function mdm._entity_search_vector(p_attributes jsonb, p_keys text[])
 returns tsvector
 language plpgsql
@@ -35,77 +35,97 @@ comment on function mdm._entity_search_vector(jsonb, text[]) is
   'Returns the search vector of the attributes in p_keys, never NULL. It uses the configuration "simple", and covers '
   'the first 100,000 characters of the strings and numbers at any depth. Private.';
 
+create or replace function mdm._searchable_keys(p_entity_type_id uuid)
+returns text[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return array(
+    select a.attribute_key
+    from mdm.ddm_entity_type_attribute a
+    where a.entity_type_id = p_entity_type_id
+      and a.searchable
+    order by a.attribute_key);
+end
+$$;
+
+comment on function mdm._searchable_keys(uuid) is
+  'Returns the sorted keys of a type''s searchable attributes. Private.';
+
 -- Never waits for a lock, so a reindex can neither deadlock nor hold up writers while it waits. The chunk ends before
 -- the first row that another transaction has locked.
-create or replace function mdm._lock_entities(p_ids uuid[], out locked uuid[], out blocked_at uuid)
+--
+-- A plan made for a small table may look for an id in any index that has that column. Only the primary key can also
+-- give the order.
+create or replace function mdm._lock_chunk(p_ids uuid[], out locked uuid[], out type_ids uuid[], out blocked_at uuid)
 returns record
 language plpgsql
+set enable_sort = off
+set jit = off
 as $$
 declare
   v_until bigint;
 begin
-  locked := array(
-    select e.id
+  select coalesce(array_agg(l.id), '{}'), array_agg(distinct l.entity_type_id)
+  into locked, type_ids
+  from (
+    select e.id, e.entity_type_id
     from mdm.ddm_entity e
     where e.id = any(p_ids)
-    for no key update skip locked);
+    order by e.id
+    for no key update skip locked) l;
   -- Usually all rows are locked.
   if cardinality(locked) = cardinality(p_ids) then
-    locked := p_ids;
     return;
   end if;
   -- A skipped row that still exists is locked by another transaction. The others have been deleted.
   select w.ord, w.id
   into v_until, blocked_at
   from unnest(p_ids) with ordinality as w (id, ord)
-  join mdm.ddm_entity e on e.id = w.id
-  left join unnest(locked) as l (id) on l.id = w.id
-  where l.id is null
+  where w.id not in (select unnest(locked))
+    and w.id = (select e.id from mdm.ddm_entity e where e.id = any(array[w.id]) order by e.id limit 1)
   order by w.ord
   limit 1;
-  locked := array(
-    select w.id
-    from unnest(p_ids) with ordinality as w (id, ord)
-    join unnest(locked) as l (id) on l.id = w.id
-    where w.ord < coalesce(v_until, w.ord + 1)
-    order by w.ord);
+  locked := array(select unnest(locked) except select unnest(p_ids[coalesce(v_until, cardinality(p_ids) + 1):]));
 end
 $$;
 
-comment on function mdm._lock_entities(uuid[]) is
-  'Locks ddm_entity rows, and returns those before the first that another transaction holds (blocked_at). Deleted rows '
-  'are omitted. Private.';
+comment on function mdm._lock_chunk(uuid[]) is
+  'Locks ddm_entity rows. Returns those before the first that another transaction holds (blocked_at), and their types. '
+  'Deleted rows are omitted. Private.';
 
--- The caller has locked the rows. Vectors that are already correct are not written.
-create or replace function mdm._update_search_vectors(p_ids uuid[])
+-- The caller has locked the rows. Vectors that are already correct are not written. The UPDATE has no order that could
+-- tie it to the primary key, so it is planned each time, for the table's present size.
+create or replace function mdm._rebuild_vectors(p_ids uuid[], p_type_ids uuid[])
 returns int
-language sql
+language plpgsql
 as $$
-  with built as materialized (
-    select
-      e.id,
-      mdm._entity_search_vector(e.attributes, k.keys) as search_vector
-    from mdm.ddm_entity e
-    left join (
-      select a.entity_type_id, array_agg(a.attribute_key) as keys
-      from mdm.ddm_entity_type_attribute a
-      where a.searchable
-      group by a.entity_type_id
-    ) k on k.entity_type_id = e.entity_type_id
-    where e.id = any(p_ids)
-  ),
-  changed as (
+declare
+  -- A map, because a join could compare each row with each type.
+  v_keys_by_type jsonb := (
+    select jsonb_object_agg(t.id, mdm._searchable_keys(t.id)::text) from unnest(p_type_ids) t (id));
+  v_changed int;
+begin
+  -- The subquery hides the number of ids, and "any" rules out a hash join. Either could lead to a scan of all rows.
+  execute $update$
+    with built as materialized (
+      select e.id, e.search_vector as old_vector,
+        mdm._search_vector(e.*, ($2 ->> e.entity_type_id::text)::text[]) as new_vector
+      from mdm.ddm_entity e
+      where e.id = any((select $1)::uuid[])
+    )
     update mdm.ddm_entity e
-    set search_vector = b.search_vector
+    set search_vector = b.new_vector
     from built b
-    where e.id = b.id
-      and e.search_vector is distinct from b.search_vector
-    returning e.id
-  )
-  select count(*)::int
-  from changed;
+    where e.id = any(array[b.id])
+      and b.new_vector is distinct from b.old_vector
+  $update$ using p_ids, v_keys_by_type;
+  get diagnostics v_changed = row_count;
+  return v_changed;
+end
 $$;
 
-comment on function mdm._update_search_vectors(uuid[]) is
-  'Rebuilds search_vector for these entities from the currently searchable attributes, and returns how many changed. '
-  'Private.';
+comment on function mdm._rebuild_vectors(uuid[], uuid[]) is
+  'Rebuilds search_vector for these entities, which have these types, and returns how many changed. Private.';

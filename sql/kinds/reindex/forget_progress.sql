@@ -2,6 +2,8 @@
 create or replace function mdm.forget_progress(p_job_ids bigint[])
 returns int
 language sql
+set enable_seqscan = off
+set jit = off
 as $$
   with gone as (
     delete from mdm.aa_job_step s

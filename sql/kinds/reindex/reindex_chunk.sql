@@ -5,8 +5,10 @@ returns table (rows_rebuilt int, rows_changed int, is_last boolean, blocked_by t
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
--- Plan for the actual bounds: a generic plan made for an empty table would sort all rows.
-set plan_cache_mode = force_custom_plan
+-- The vector's function runs for each row, and planning its statements would cost more than running them.
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set jit = off
 -- Each word longer than 2 kB is skipped with a notice.
 set client_min_messages = warning
 as $$
@@ -16,8 +18,8 @@ declare
   v_type_id uuid;
   v_position jsonb;
   v_rows record;
-  v_locked uuid[];
-  v_blocked_at uuid;
+  v_chunk record;
+  v_after uuid[];
   v_last int;
 begin
   perform mdm.require_isolation();
@@ -27,6 +29,7 @@ begin
   -- Marks this transaction as a reindex for mdm._entity_writers. If the lock is unavailable, other reindexes just wait
   -- for it as for any writer.
   perform pg_try_advisory_xact_lock_shared(1835298162, 0);
+  perform mdm._check_search_vector_function(mdm._search_vector_function());
   v_type_id := mdm._reindex_type(v_job.payload);
   v_position := mdm._start_or_resume_reindex(v_job, v_type_id);
   if v_position -> 'waits_for' <> '[]' and v_position -> 'waits_for' ?| mdm._entity_writers() then
@@ -34,19 +37,30 @@ begin
     return;
   end if;
 
-  v_rows := mdm._reindex_rows(v_job.tenant_id, v_type_id, v_position, v_limit);
-  select l.locked, l.blocked_at
-  into v_locked, v_blocked_at
-  from mdm._lock_entities(v_rows.ids) l;
-  rows_rebuilt := cardinality(v_locked);
-  rows_changed := mdm._update_search_vectors(v_locked);
-  is_last := v_blocked_at is null and cardinality(v_rows.ids) < v_limit;
-  blocked_by := 'a transaction that holds entity ' || v_blocked_at;
-  -- Save where the last row was found, since a writer may have moved it before it was locked.
-  v_last := array_position(v_rows.ids, v_locked[rows_rebuilt]);
-  if v_last is not null then
-    v_position := v_position || jsonb_build_object(
-      'after', array[v_rows.tenant_ids[v_last], v_rows.entity_type_ids[v_last], v_rows.ids[v_last]]);
+  v_after := array(select a.id::uuid from jsonb_array_elements_text(v_position -> 'after') a (id));
+  v_rows := mdm._walk_entities(v_job.tenant_id, v_type_id, v_after, v_limit);
+  v_chunk := mdm._lock_chunk(v_rows.ids);
+  rows_rebuilt := cardinality(v_chunk.locked);
+  rows_changed := mdm._rebuild_vectors(v_chunk.locked, v_chunk.type_ids);
+  blocked_by := 'a transaction that holds entity ' || v_chunk.blocked_at;
+  is_last := v_chunk.blocked_at is null and v_rows.is_last;
+  -- After the end of a type, the next chunk compares the whole digest.
+  if is_last or v_after[2] <> any (v_rows.entity_type_ids) then
+    v_position := v_position - 'type_digest';
+  end if;
+  if is_last then
+    is_last := v_position ->> 'digest' = mdm._reindex_digest(v_job.tenant_id, v_type_id);
+  end if;
+
+  if v_chunk.blocked_at is null then
+    v_after := v_rows.last_seen;
+  elsif v_chunk.blocked_at <> v_rows.ids[1] then
+    -- Save where the row before it was found, since a writer may have moved that row before it was locked.
+    v_last := array_position(v_rows.ids, v_chunk.blocked_at) - 1;
+    v_after := array[v_rows.tenant_ids[v_last], v_rows.entity_type_ids[v_last], v_rows.ids[v_last]];
+  end if;
+  if v_after <> '{}' then
+    v_position := v_position || jsonb_build_object('after', v_after);
   end if;
   perform mdm.save_step(p_job_id, p_lease_no, 'reindex', v_position || jsonb_build_object(
     'waits_for', '{}'::text[],
@@ -60,5 +74,6 @@ $$;
 comment on function mdm.reindex_chunk(bigint, bigint, int) is
   'Rebuilds the next p_limit (1 to 10,000) search vectors of a claimed reindex and saves its position. rows_rebuilt '
   'counts the rows visited, rows_changed those written. When is_last is true, finish the job in the same transaction. '
-  'It never waits for a lock: if blocked_by is set, commit and call again later. Starts over if the searchable '
-  'attributes change. Errors: MJ001 lease lost, MJ005 invalid payload, type or limit.';
+  'Any other chunk may have fewer rows too, or none. It never waits for a lock: if blocked_by is set, commit and call '
+  'again later. Starts over if the searchable attributes or the vector function change. Errors: MJ001 lease lost, '
+  'MJ005 invalid payload, type or limit, MJ007 an index login could replace the vector function.';

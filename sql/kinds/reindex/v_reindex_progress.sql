@@ -11,7 +11,7 @@ cross join lateral jsonb_to_record(s.value) p (rows_rebuilt bigint, rows_changed
 join mdm.aa_job j on j.id = s.job_id
 left join mdm.ddm_entity_type t on t.type_key = j.payload ->> 'entity_type'
 cross join lateral (
-  -- Row comparisons, as in mdm._reindex_rows, let the index on (tenant, type, id) serve every scope.
+  -- Row comparisons let the index on (tenant, type, id) serve every scope.
   select count(*) as rows_registered
   from mdm.ddm_entity e
   where (e.tenant_id, e.entity_type_id) >= (

@@ -10,3 +10,26 @@ begin
   end if;
 end
 $$;
+
+-- The platform's function for search vectors runs as mdm_owner, so only a trusted owner's registration may be adopted.
+do $$
+declare
+  v_owner name;
+  v_function regprocedure;
+begin
+  select pg_get_userbyid(p.proowner), d.refobjid
+  into v_owner, v_function
+  from pg_catalog.pg_proc p
+  join pg_catalog.pg_depend d on d.classid = p.tableoid and d.objid = p.oid and d.refclassid = p.tableoid
+  where p.pronamespace = to_regnamespace('mdm')
+    and p.proname = '_search_vector'
+    and current_setting('mdm.adopting') <> '';
+  if found and not pg_temp.is_trusted(v_owner) then
+    raise exception 'this copy belongs to %, and its search vectors come from %, which would run as mdm_owner',
+      v_owner, v_function
+      using errcode = 'object_not_in_prerequisite_state',
+        hint = 'Run "drop function mdm._search_vector", migrate again, and then register the function with '
+          'mdm.set_search_vector_function.';
+  end if;
+end
+$$;

@@ -92,3 +92,19 @@ grant execute on function
   mdm.enqueue_gin_backfill(),
   mdm._entity_search_vector(jsonb, text[])
 to mdm_platform;
+
+-- The trigger calls the default through _search_vector, so every writer that may call the one needs the other.
+do $$
+declare
+  v_writer regrole;
+begin
+  for v_writer in
+    select a.grantee
+    from pg_catalog.pg_proc p
+    cross join lateral aclexplode(p.proacl) a
+    where p.oid = 'mdm._entity_search_vector(jsonb, text[])'::regprocedure
+  loop
+    execute format('grant execute on function mdm._search_vector(mdm.ddm_entity, text[]) to %s', v_writer);
+  end loop;
+end
+$$;

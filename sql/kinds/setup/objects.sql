@@ -38,6 +38,7 @@ set mdm.objects_of_kinds = '
   routine _caller_may_read 1 regclass;
   routine _check_email 5 _text text text text text;
   routine _check_row_limit 1 int4;
+  routine _check_search_vector_function 1 regproc;
   routine _check_values 4 aa_import int4 _int4 bool;
   routine _claimed_job 3 int8 int8 _text;
   routine _clean_text 1 text;
@@ -46,6 +47,7 @@ set mdm.objects_of_kinds = '
   routine _convert_value 2 jsonb text;
   routine _create_deliveries 1 int4;
   routine _dead_jobs 1 text;
+  routine _define_search_vector 1 regproc;
   routine _delete_gone_marks 0;
   routine _earlier_import 1 aa_import;
   routine _email_suppressed 2 uuid text;
@@ -73,7 +75,7 @@ set mdm.objects_of_kinds = '
   routine _leftover_indexes 0;
   routine _leftover_warnings 1 text;
   routine _link_rows 1 aa_import;
-  routine _lock_entities 1 _uuid;
+  routine _lock_chunk 1 _uuid;
   routine _lock_import 2 int8 int8;
   routine _lock_import_type 1 aa_import;
   routine _lock_new_events 1 int4;
@@ -92,13 +94,13 @@ set mdm.objects_of_kinds = '
   routine _read_boolean 1 text;
   routine _read_chunk 3 aa_import int4 _int4;
   routine _read_json 1 jsonb;
+  routine _rebuild_vectors 2 _uuid _uuid;
   routine _record_email 6 int8 int8 text text text text;
   routine _record_submission 3 uuid int8 timestamptz;
   routine _referenced_keys 1 jsonb;
   routine _refuse 4 text text text text;
   routine _refuse_webhook_secret 0;
   routine _reindex_digest 2 uuid uuid;
-  routine _reindex_rows 4 uuid uuid jsonb int4;
   routine _reindex_type 1 jsonb;
   routine _reject_import_row 3 aa_import int4 text;
   routine _reject_repeats 3 aa_import _int4 _int4;
@@ -108,6 +110,9 @@ set mdm.objects_of_kinds = '
   routine _respell_references 1 aa_import;
   routine _retry_after 1 float8;
   routine _scan_job 2 int8 int8;
+  routine _search_vector 2 ddm_entity _text;
+  routine _search_vector_function 0;
+  routine _searchable_keys 1 uuid;
   routine _seed_kinds 0;
   routine _set_index_status 5 text uuid text index_status text;
   routine _set_search_vector 0;
@@ -120,9 +125,9 @@ set mdm.objects_of_kinds = '
   routine _track_import 1 aa_import;
   routine _try_import 1 uuid;
   routine _update_endpoints 2 _uuid jsonb;
-  routine _update_search_vectors 1 _uuid;
   routine _uuid_of 1 text;
   routine _validate_chunk 4 aa_import int4 bool bool;
+  routine _walk_entities 4 uuid uuid _uuid int4;
   routine _without_repeated_failures 1 jsonb;
   routine attachment_to_scan 2 int8 int8;
   routine check_import 1 uuid;
@@ -164,6 +169,7 @@ set mdm.objects_of_kinds = '
   routine replay_deliveries 1 uuid int8 int4 text uuid;
   routine request_reindex 1 uuid text uuid;
   routine send_email 3 uuid _text text text text text text text timestamptz jsonb uuid;
+  routine set_search_vector_function 1 regproc;
   routine settle_emails 0 _int8;
   routine settle_imports 0 _int8;
   routine settle_index_status 0 _int8;

@@ -91,6 +91,9 @@
 
 -- [reindex]
 \ir ../reindex/_vectors.sql
+\ir ../reindex/_vector_function.sql
+\ir ../reindex/set_search_vector_function.sql
+\ir ../reindex/_walk.sql
 \ir ../reindex/_progress.sql
 \ir ../reindex/forget_progress.sql
 \ir ../reindex/reindex_chunk.sql

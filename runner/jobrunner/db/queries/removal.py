@@ -66,6 +66,17 @@ def has_platform_rows(conn: Connection, table: SchemaObject) -> bool:
     return conn.execute(query.encode()).fetchone() is not None
 
 
+def has_platform_functions(conn: Connection, table: SchemaObject, our_routines: Sequence[str]) -> bool:
+    """Return whether a function that is not ours takes the rows of a stand-in table, as one for search vectors does."""
+    query = """
+        select exists (
+          select
+          from pg_proc p
+          where to_regtype(%s) = any (p.proargtypes)
+            and not (p.pronamespace = 'mdm'::regnamespace and p.proname = any (%s)))"""
+    return bool(scalar(conn, query, (table.identity, list(our_routines))))
+
+
 def cron_logins(conn: Connection) -> list[str]:
     """Return the logins whose pg_cron entries call mdm jobs, as far as this login can see them."""
     if not scalar(conn, "select has_schema_privilege(to_regnamespace('cron'), 'usage')"):

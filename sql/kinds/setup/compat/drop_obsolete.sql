@@ -21,6 +21,9 @@ drop function if exists
   mdm._store_import(mdm.aa_import, int),
   mdm._abandon_scans(bigint[], boolean),
   mdm._forget_progress(bigint[]),
+  mdm._lock_entities(uuid[]),
+  mdm._update_search_vectors(uuid[]),
+  mdm._reindex_rows(uuid, uuid, jsonb, int),
   mdm._reindex_progress(bigint, uuid, uuid),
   mdm._store_reindex(bigint, uuid, uuid, uuid, int, int);
 -- reindex_progress.sql has copied its rows

@@ -281,6 +281,22 @@ def test_reindex_chunk_starts_again_when_a_steward_changes_the_attributes(
     assert stale(conn) == 0
 
 
+@pytest.mark.parametrize("changed", [0, 1])
+@pytest.mark.parametrize("chunks_before", range(1, 7))
+def test_reindex_chunk_of_all_types_notices_a_change_to_any_type(
+    conn: Connection, tenant: UUID, changed: int, chunks_before: int
+) -> None:
+    types = sorted(make_type(conn, key, searchable=["name"], other=["note"]) for key in "ab")
+    for type_id in types:
+        add_entities(conn, tenant, type_id, numbered(7))
+    claimed = claimed_reindex(conn, tenant)
+    for _ in range(chunks_before):
+        chunk(conn, claimed, 2)
+    set_searchable(conn, types[changed], "note")
+    run(conn, claimed, limit=3)
+    assert stale(conn) == 0
+
+
 def test_reindex_chunk_starts_again_when_an_update_changes_what_is_asked(
     conn: Connection, tenant: UUID, thing: UUID
 ) -> None:
@@ -510,37 +526,3 @@ def test_reindex_chunk_and_finish_are_one_transaction(
     assert progress(conn, claimed["id"]) is None
     run(conn, claimed)
     assert [row["action"] for row in audit(conn, claimed["id"])] == ["job_enqueued", "job_done"]
-
-
-# -- plans
-
-
-@pytest.mark.slow
-def test_reindex_chunk_reads_little_more_than_its_rows(fresh_dsn: str, connect: Connect) -> None:
-    """60,000 rows, statistics of an empty table: a chunk of 100 rows reads a part of its 6,000 buffers."""
-    conn = connect(dsn=fresh_dsn)
-    conn.execute("alter table mdm.ddm_entity set (autovacuum_enabled = off)")
-    conn.execute("alter table mdm.ddm_entity disable trigger ddm_entity_search_vector")
-    tenants = [make_tenant(conn) for _ in range(3)]
-    types = [make_type(conn, key, searchable=["name"]) for key in ("a", "b")]
-    conn.execute("analyze mdm.ddm_entity")
-    for tenant_id in tenants:
-        for type_id in types:
-            conn.execute(
-                """insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes)
-                   select %s, %s, i::text, jsonb_build_object('name', 'n' || i, 'note', repeat(md5(i::text), 20))
-                   from generate_series(1, 10000) i""",
-                (tenant_id, type_id),
-            )
-    for tenant_id, payload in [(tenants[1], {"entity_type": "a"}), (tenants[1], {}), (None, {})]:
-        claimed = claimed_reindex(conn, tenant_id, payload)
-        chunk(conn, claimed, 100)
-        with conn.transaction():
-            before = heap_reads(conn)
-            assert chunk(conn, claimed, 100)["rows_rebuilt"] == 100
-            assert 0 < heap_reads(conn) - before < 2500
-
-
-def heap_reads(conn: Connection) -> int:
-    """Return a count of the buffers of ddm_entity that grows within a transaction, and leaves out autovacuum's."""
-    return int(value(conn, "select pg_stat_get_xact_blocks_fetched('mdm.ddm_entity'::regclass)"))

@@ -1,0 +1,84 @@
+-- The reindex and the trigger on ddm_entity get their vectors from mdm._search_vector, which only calls the default or
+-- the platform's function. Its body is the registration. PostgreSQL binds that body to the function itself rather than
+-- to its name, so nobody can drop the function and put another in its place.
+
+create or replace function mdm._search_vector_function()
+returns regproc
+language sql
+stable
+parallel safe
+as $$
+  select d.refobjid::regproc
+  from pg_catalog.pg_depend d
+  where d.classid = 'pg_catalog.pg_proc'::regclass
+    and d.objid = to_regprocedure('mdm._search_vector(mdm.ddm_entity, text[])')
+    and d.refclassid = 'pg_catalog.pg_proc'::regclass;
+$$;
+
+comment on function mdm._search_vector_function() is
+  'Returns the platform''s function for search vectors, or NULL if the default applies. Private.';
+
+-- A role that can replace the function can run code as our owner. An index login has the privileges of ddm_entity's
+-- owner, and perhaps of other roles. Memberships can change after the registration, so each chunk of a reindex asks.
+create or replace function mdm._check_search_vector_function(p_function regproc)
+returns void
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  v_role regrole;
+begin
+  if p_function is null then
+    return;
+  end if;
+  select r.oid
+  into v_role
+  from pg_catalog.pg_proc p
+  join pg_catalog.pg_roles r on pg_has_role(r.oid, p.proowner, 'member')
+  join pg_catalog.pg_class c on c.oid = 'mdm.ddm_entity'::regclass
+  where p.oid = p_function
+    and (r.oid = c.relowner or pg_has_role(r.oid, 'mdm_entity_owner', 'member'))
+    and not pg_has_role(r.oid, mdm._owner(), 'member')
+  limit 1;
+  if found then
+    perform mdm._refuse('MJ007',
+      format('an index login could replace %s, and then act as %s', p_function, mdm._owner()::regrole),
+      format('%s has the privileges of the function''s owner.', v_role),
+      format('Give the function to a role that no index login is a member of: alter function %s owner to %s;',
+        p_function::regprocedure, mdm._owner()::regrole));
+  end if;
+end
+$$;
+
+comment on function mdm._check_search_vector_function(regproc) is
+  'Refuses a function for search vectors that an index login could replace. Errors: MJ007. Private.';
+
+create or replace procedure mdm._define_search_vector(p_function regproc)
+language plpgsql
+set search_path = pg_catalog, pg_temp
+as $$
+begin
+  execute 'create or replace function mdm._search_vector(p_entity mdm.ddm_entity, p_keys text[]) '
+    'returns tsvector stable set search_path = pg_catalog, pg_temp '
+    || coalesce('language sql return ' || p_function::text || '(p_entity, p_keys)',
+      -- A body in quotes binds nothing, so the platform remains free to alter its table.
+      'language plpgsql as ''begin return mdm._entity_search_vector(p_entity.attributes, p_keys); end''');
+  comment on function mdm._search_vector(mdm.ddm_entity, text[]) is
+    'Returns an entity''s search vector. mdm.set_search_vector_function rewrites this function. Private.';
+end
+$$;
+
+comment on procedure mdm._define_search_vector(regproc) is
+  'Makes mdm._search_vector call this function, or the default if it is NULL. Private.';
+
+-- An upgrade keeps the registration. An adoption must write it again, to give it our owner.
+do $$
+declare
+  c_function constant regproc := mdm._search_vector_function();
+begin
+  if c_function is null or current_setting('mdm.adopting', true) <> '' then
+    call mdm._define_search_vector(c_function);
+  end if;
+end
+$$;

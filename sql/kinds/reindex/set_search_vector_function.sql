@@ -1,0 +1,44 @@
+-- Lets a platform supply the function that computes its search vectors. No role is granted this, so only a member of
+-- our owner may call it.
+create or replace function mdm.set_search_vector_function(p_function regproc)
+returns void
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_schema regnamespace;
+begin
+  perform mdm.require_isolation();
+  if p_function is not null then
+    select p.pronamespace
+    into v_schema
+    from pg_catalog.pg_proc p
+    where p.oid = p_function
+      and p.prokind = 'f'
+      and oidvectortypes(p.proargtypes) = 'mdm.ddm_entity, text[]'
+      and p.prorettype = 'tsvector'::regtype
+      and not p.proretset
+      and p.pronamespace <> pg_my_temp_schema()
+      and p.oid <> 'mdm._search_vector'::regproc;
+    if not found then
+      perform mdm._refuse('MJ005', format('%s cannot compute search vectors', p_function::regprocedure), null,
+        'Pass a function of your own that takes (mdm.ddm_entity, text[]), returns tsvector, and is not temporary.');
+    end if;
+    perform mdm._check_search_vector_function(p_function);
+    if not (has_schema_privilege(v_schema, 'usage') and has_function_privilege(p_function, 'execute')) then
+      perform mdm._refuse('MJ007', format('%s may not call %s', current_user, p_function), null,
+        format('Run: grant usage on schema %s to %3$I; grant execute on function %2$s to %3$I;',
+          v_schema, p_function::regprocedure, current_user));
+    end if;
+  end if;
+  call mdm._define_search_vector(p_function);
+end
+$$;
+
+comment on function mdm.set_search_vector_function(regproc) is
+  'Registers the platform''s function for search vectors, or restores the default if it is NULL. The function takes '
+  '(mdm.ddm_entity, text[]), which are the entity and the sorted keys of its searchable attributes, and returns '
+  'tsvector. It runs with the privileges of mdm_owner, so only the installer may register it. Stored vectors change '
+  'only with a reindex. Errors: MJ005 wrong signature, MJ007 an index login could replace it, or mdm_owner may not '
+  'call it.';

@@ -1,0 +1,142 @@
+"""A platform can supply the function that computes its search vectors."""
+
+import psycopg
+import pytest
+
+from copies import dump_text, load
+from factories.entities import add_entities, chunk, make_type, words
+from factories.jobs import claim_one, enqueue, make_tenant, refused, value
+from installed import hand_to_plain_owner
+from jobrunner import schema
+from jobrunner.errors import SchemaError
+from servers.cluster import database
+
+GERMAN = """
+    create function public.german(p_entity mdm.ddm_entity, p_keys text[]) returns tsvector language sql stable
+    return to_tsvector('german', (select string_agg(p_entity.attributes ->> k, ' ') from unnest(p_keys) k))"""
+REGISTER = "select mdm.set_search_vector_function('public.german')"
+REGISTERED = "select mdm._search_vector_function()::text"
+HOUSES = {"name": "Häuser von Berlin", "note": "hidden"}
+STEMS = {"haus", "berlin"}
+
+
+@pytest.fixture
+def platform(conn):
+    """The shared database, in a transaction that takes the registration back."""
+    with conn.transaction(force_rollback=True):
+        conn.execute(GERMAN)
+        yield conn
+
+
+def add_houses(conn, count=1):
+    return add_entities(conn, make_tenant(conn), make_type(conn, searchable=["name"], other=["note"]), [HOUSES] * count)
+
+
+def reindex(conn):
+    enqueue(conn)
+    return chunk(conn, claim_one(conn))
+
+
+def test_reindex_and_trigger_use_the_function_only_once_it_is_registered(platform):
+    [entity] = add_houses(platform)
+    assert "von" in words(platform, entity)
+    platform.execute(REGISTER)
+    assert reindex(platform)["rows_changed"] == 1
+    assert words(platform, entity) == STEMS
+    platform.execute("""update mdm.ddm_entity set attributes = '{"name": "Kirchen"}'""")
+    assert words(platform, entity) == {"kirch"}
+    platform.execute("select mdm.set_search_vector_function(null)")
+    reindex(platform)
+    assert words(platform, entity) == {"kirchen"}
+
+
+def test_running_reindex_starts_over_with_a_new_function(platform):
+    entities = add_houses(platform, 6)
+    enqueue(platform)
+    claimed = claim_one(platform)
+    chunk(platform, claimed, 2)
+    chunk(platform, claimed, 2)
+    platform.execute(REGISTER)
+    assert chunk(platform, claimed)["rows_changed"] == 6
+    assert words(platform, entities[0]) == STEMS
+
+
+def test_registered_function_cannot_be_swapped_for_another_of_its_name(platform):
+    platform.execute(REGISTER)
+    with pytest.raises(psycopg.errors.DependentObjectsStillExist), platform.transaction():
+        platform.execute("drop function public.german")
+    platform.execute("alter function public.german rename to deutsch")
+    platform.execute(GERMAN.replace("'german'", "'simple'"))
+    assert words(platform, add_houses(platform)[0]) == STEMS
+
+
+@pytest.mark.parametrize("role", ["mdm_admin", "mdm_worker", "mdm_platform", "mdm_indexer"])
+def test_only_the_installer_may_register(platform, role):
+    platform.execute(f"set local role {role}")
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        platform.execute(REGISTER)
+
+
+@pytest.mark.parametrize("function", ["pg_catalog.md5(text)", "mdm._search_vector(mdm.ddm_entity, text[])"])
+def test_function_of_another_sort_is_refused(platform, function):
+    with refused("MJ005", match="cannot compute search vectors"):
+        platform.execute("select mdm.set_search_vector_function(%s::regprocedure)", (function,))
+
+
+def test_function_that_our_owner_may_not_call_is_refused(platform):
+    platform.execute("revoke execute on function public.german from public")
+    with refused("MJ007", match="mdm_owner may not call"):
+        platform.execute(REGISTER)
+
+
+@pytest.mark.parametrize("owner", ["mdm_entity_owner", "mdm_indexer", "test_mdm_indexer"])
+def test_function_that_an_index_login_could_replace_is_refused(platform, owner):
+    platform.execute(f"alter function public.german owner to {owner}")
+    with refused("MJ007", match="an index login could replace"):
+        platform.execute(REGISTER)
+
+
+def test_reindex_stops_when_an_index_login_joins_the_functions_owner_later(platform):
+    platform.execute("create role test_linguist; alter function public.german owner to test_linguist")
+    platform.execute(REGISTER)
+    platform.execute("grant test_linguist to mdm_indexer")
+    with refused("MJ007", match="an index login could replace"):
+        reindex(platform)
+
+
+@pytest.mark.slow
+def test_upgrade_keeps_the_function_and_uninstall_leaves_it(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute(GERMAN)
+    conn.execute(REGISTER)
+    conn.execute("grant execute on function mdm._entity_search_vector to test_mdm_producer")
+    schema.migrate(fresh_dsn)
+    assert value(conn, REGISTERED) == "german"
+    assert schema.check(fresh_dsn).current
+    assert value(conn, "select has_function_privilege('test_mdm_producer', 'mdm._search_vector'::regproc, 'execute')")
+    schema.uninstall(fresh_dsn)
+    assert value(conn, "select to_regproc('public.german') is not null")
+
+
+@pytest.mark.slow
+def test_copy_keeps_the_function_unless_its_owner_is_not_trusted(pg_server, fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute(GERMAN)
+    conn.execute(REGISTER)
+    dump = dump_text(pg_server.server, fresh_dsn, "-O -x")
+    with database(pg_server) as dsn:
+        load(pg_server.server, dsn, dump)
+        assert schema.migrate(dsn).adopted
+        with psycopg.connect(dsn, autocommit=True) as copy:
+            assert words(copy, add_houses(copy)[0]) == STEMS
+            assert reindex(copy)["rows_changed"] == 0
+    with database(pg_server) as dsn:
+        no_event_triggers = b"\n".join(
+            statement for statement in dump.split(b"\n\n") if b"EVENT TRIGGER" not in statement
+        )
+        load(pg_server.server, hand_to_plain_owner(dsn), no_event_triggers)
+        with pytest.raises(SchemaError, match="its search vectors come from"):
+            schema.migrate(dsn)
+        with psycopg.connect(dsn, autocommit=True) as copy:
+            copy.execute("drop function mdm._search_vector")
+        assert schema.migrate(dsn).adopted
