@@ -40,6 +40,8 @@ SCHEDULE = "select mdm.set_schedule('nightly', '1m', 'plain')"
 AS_STRANGER = """create role stranger; grant usage on schema mdm to stranger;
     grant execute on all functions in schema mdm to stranger; set local session authorization stranger"""
 VALUE_TWICE = "select mdm.put_value('v', 'a'), mdm.put_value('v', 'b', p_tenant_id => '{tenant}')"
+PURGE_REJECTS = """update mdm.aa_import
+    set status = 'done', completed_at = now(), report = jsonb_build_object('rejects_deleted', true)"""
 AS_EMAIL = "update mdm.aa_job set job_kind = 'email_send' where id = {running}"
 
 
@@ -236,8 +238,8 @@ CASES = {
     "configure_import": {"MJ005": NOBODY},
     "preview_import": {"MJ005": NOBODY, "MJ007": (AS_STRANGER, NOBODY)},
     "submit_import": {"MJ003": (DISABLE, "'{upload}'")},
-    "export_import_rejects": {"MJ007": (AS_STRANGER, NOBODY)},
-    "import_rejected_rows": {"MJ007": (AS_STRANGER, NOBODY)},
+    "export_import_rejects": {"MJ005": (PURGE_REJECTS, "'{upload}'"), "MJ007": (AS_STRANGER, NOBODY)},
+    "import_rejected_rows": {"MJ005": (PURGE_REJECTS, "'{upload}'"), "MJ007": (AS_STRANGER, NOBODY)},
     "import_targets": {"MJ007": (AS_STRANGER, "")},
     "list_imports": {"MJ007": (AS_STRANGER, "")},
     "fail_import": leased(", 'error'"),

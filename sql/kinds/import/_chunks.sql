@@ -4,34 +4,24 @@
 -- The statistics never describe a running import: the planner expects one row where there are thousands. So nested
 -- loops are switched off, and each lookup by key is a lateral subquery that "offset 0" or "limit" keeps apart.
 
--- The table has several indexes that start with tenant and type. Only the unique one returns this order unsorted.
-create or replace function mdm._find_entities(p_tenant_id uuid, p_type_id uuid, p_keys text[])
-returns table (entity_key text, id uuid, attributes jsonb)
+-- A large value is stored compressed or apart, and each access to one of its keys would fetch all of it again.
+create or replace function mdm._unpack(p_attributes jsonb)
+returns jsonb
 language sql
-stable
+immutable
 parallel safe
-set enable_seqscan = off
-set enable_sort = off
-set jit = off
 as $$
-  select k.key, f.id, f.attributes
-  from unnest(p_keys) k (key)
-  cross join lateral (
-    select e.id, e.attributes
-    from mdm.ddm_entity e
-    where e.tenant_id = p_tenant_id
-      and e.entity_type_id = p_type_id
-      and e.entity_key between k.key and k.key
-    order by e.entity_key
-    limit 1) f;
+  select case when jsonb_typeof(p_attributes) = 'object' then p_attributes || '{}' else p_attributes end;
 $$;
 
-comment on function mdm._find_entities(uuid, uuid, text[]) is 'Looks up entities by their exact keys. Private.';
+comment on function mdm._unpack(jsonb) is 'Returns the same value, as a plain copy in memory. Private.';
 
 create or replace function mdm._next_import_rows(p_import mdm.aa_import, p_limit int, out o_until int, out o_rows int)
 language sql
 stable
 parallel safe
+set enable_sort = off
+set jit = off
 as $$
   select max(n.row_no), count(*)::int
   from (
@@ -84,7 +74,7 @@ as $$
     from mdm.ddm_entity_type_attribute a
     where a.entity_type_id = p_import.entity_type_id
   )
-  select r.row_no, r.entity_key, coalesce(r.attributes || c.converted, r.attributes)
+  select r.row_no, r.entity_key, coalesce(r.attributes || c.converted, mdm._unpack(r.attributes))
   from types t
   cross join rows r
   cross join lateral (
@@ -114,7 +104,7 @@ as $$
     from mdm._read_chunk(p_import, p_until, p_only) c
   ),
   rows as materialized (
-    select c.row_no, c.entity_key, c.attributes, e.id as entity_id, e.attributes as stored,
+    select c.row_no, c.entity_key, c.attributes, e.id as entity_id, mdm._unpack(e.attributes) as stored,
       case
         when jsonb_typeof(c.attributes) is distinct from 'object' then 'attributes must be a JSON object'
         when c.attributes ? 'import_cells' then c.attributes ->> 'import_error'
@@ -215,12 +205,10 @@ as $$
     where r.problems is not null
   ),
   referenced as materialized (
-    select r.row_no, a.attribute_key::text, a.reference_type_id as type_id, f.key
-    from mdm.ddm_entity_type_attribute a
+    select r.row_no, a.attribute_key, a.type_id, f.key
+    from mdm._references_of(p_import.entity_type_id) a
     join rows r on r.is_readable
     cross join lateral mdm._referenced_keys(r.attributes -> a.attribute_key) f (key)
-    where a.entity_type_id = p_import.entity_type_id
-      and a.reference_type_id is not null
   ),
   existing as materialized (
     select t.type_id, e.entity_key as key

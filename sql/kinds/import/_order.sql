@@ -21,6 +21,34 @@ $$;
 comment on function mdm._record_submission(uuid, bigint, timestamptz) is
   'Gives an import its place in the order of submission. Private.';
 
+-- Reads around the tenant's history. The order is that of the optional index in setup/indexes.sql, and so selects it.
+create or replace function mdm._unfinished_imports(p_tenant_id uuid, p_type_id uuid)
+returns setof mdm.aa_import
+language sql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_sort = off
+set jit = off
+as $$
+  (select i.*
+  from mdm.aa_import i
+  where i.tenant_id = p_tenant_id
+    and i.entity_type_id = p_type_id
+    and i.status < 'done'
+  order by i.status)
+  union all
+  (select i.*
+  from mdm.aa_import i
+  where i.tenant_id = p_tenant_id
+    and i.entity_type_id = p_type_id
+    and i.status > 'done'
+  order by i.status);
+$$;
+
+comment on function mdm._unfinished_imports(uuid, uuid) is
+  'Returns the imports of a tenant and type that are not done. Private.';
+
 -- Two probes, because "status in" uses neither partial index. An import that was enqueued without the trigger has no
 -- recorded place until its job runs.
 create or replace function mdm._open_imports(p_tenant_id uuid)
@@ -44,11 +72,14 @@ as $$
       and j.tenant_id = p_tenant_id
       and j.status = 'running'
   )
-  select i.id, i.entity_type_id, min(coalesce(s.job_id, j.id)), min(j.available_at)
+  select i.id, i.entity_type_id, min(coalesce(i.place, j.id)), min(j.available_at)
   from jobs j
-  join mdm.aa_import i on i.id = j.import_id
-  left join mdm.aa_import_state s on s.import_id = i.id
-    and not s.is_done
+  cross join lateral (
+    select o.id, o.tenant_id, o.entity_type_id, o.status,
+      (select s.job_id from mdm.aa_import_state s where s.import_id = o.id and not s.is_done) as place
+    from mdm.aa_import o
+    where o.id = j.import_id
+    offset 0) i
   where i.tenant_id = p_tenant_id
     and i.status in ('pending', 'running', 'failed')
   group by i.id, i.entity_type_id;
@@ -76,11 +107,9 @@ as $$
   from open_imports o
   where (p_import.status = 'pending' or p_import.rows_total is null)
     and o.place < (select own.place from open_imports own where own.import_id = p_import.id)
-    and (o.entity_type_id = p_import.entity_type_id or exists (
-      select
-      from mdm.ddm_entity_type_attribute a
-      where (a.entity_type_id = p_import.entity_type_id and a.reference_type_id = o.entity_type_id)
-        or (a.entity_type_id = o.entity_type_id and a.reference_type_id = p_import.entity_type_id)))
+    and (o.entity_type_id = p_import.entity_type_id
+      or o.entity_type_id in (select a.type_id from mdm._references_of(p_import.entity_type_id) a)
+      or p_import.entity_type_id in (select a.type_id from mdm._references_of(o.entity_type_id) a))
   order by o.place desc
   limit 1;
 $$;
@@ -96,17 +125,26 @@ language sql
 stable
 parallel safe
 set enable_nestloop = on
+set enable_sort = off
+set jit = off
 as $$
   select jsonb_object_agg(i.id, coalesce(s.is_merge, false))
   from mdm.aa_import_state own
-  cross join mdm.aa_import i
-  left join mdm.aa_import_state s on s.import_id = i.id
+  cross join lateral (
+    select u.*
+    from mdm._unfinished_imports(p_import.tenant_id, p_import.entity_type_id) u
+    union all
+    (select d.*
+    from mdm.aa_import d
+    where d.tenant_id = p_import.tenant_id
+      and d.entity_type_id = p_import.entity_type_id
+      and d.status = 'done'
+      -- Every chunk asks, so this skips the tenant's history. The margin allows for a clock that was set back.
+      and d.completed_at > coalesce(own.submitted_at - interval '1 hour', 'infinity')
+    order by d.completed_at)) i
+  left join lateral (select o.job_id, o.is_merge from mdm.aa_import_state o where o.import_id = i.id offset 0) s on true
   where own.import_id = p_import.id
-    and i.tenant_id = p_import.tenant_id
-    and i.entity_type_id = p_import.entity_type_id
     and i.id <> p_import.id
-    -- Every chunk asks, so this skips the tenant's history early. The margin allows for a clock that was set back.
-    and coalesce(i.completed_at > own.submitted_at - interval '1 hour', true)
     and (i.rows_imported > 0 or i.status = 'done')
     and coalesce(s.job_id > own.job_id, (to_jsonb(i) ->> 'created_at')::timestamptz > own.submitted_at);
 $$;

@@ -16,7 +16,7 @@ begin
   into v_import
   from mdm.aa_import i
   where i.id = mdm._uuid_of(v_job.payload ->> 'import_id')
-    and i.tenant_id = v_job.tenant_id
+    and (i.tenant_id = v_job.tenant_id) is true  -- in this form, it cannot select the index on the tenant
   for no key update;
   if not found then
     perform mdm._refuse('MJ005', 'the payload names no upload of this tenant',
@@ -168,7 +168,7 @@ as $$
     'rows', count(*),
     'imported', count(*) filter (where r.status = 'imported'),
     'rejected', count(*) filter (where r.status = 'rejected'),
-    'errors', coalesce((
+    'errors', coalesce(case when bool_or(r.status = 'rejected') then (
       select jsonb_agg(
         jsonb_build_object('error', e.error, 'rows', e.rows, 'first_row', e.first_row)
         order by e.rows desc, e.first_row)
@@ -182,7 +182,7 @@ as $$
         group by 1
         order by count(*) desc, min(o.row_no)
         limit 20
-      ) e), '[]'))
+      ) e) end, '[]'))
     || coalesce((select s.progress from mdm.aa_import_state s where s.import_id = p_import_id), '{}')
   from mdm.aa_import_row r
   where r.import_id = p_import_id;

@@ -1,5 +1,55 @@
 -- The purge function of aa_import_row; see maintenance/_table_retention.sql. Only done imports lose their rows: a
 -- failed one can be resumed at any time. The import itself stays, with its counts and report.
+
+-- An export has all rejected rows or none. So they go last and together, if they fit in a batch. Otherwise they go with
+-- the others, and a mark in the report stops exports.
+create or replace function mdm._purge_rows_of(
+  p_import mdm.aa_import,
+  p_after int,
+  p_limit int,
+  p_has_many_rejects boolean,
+  out o_deleted int,
+  out o_after int)
+returns record
+language plpgsql
+as $$
+declare
+  v_row_nos int[] := array(
+    select r.row_no
+    from mdm.aa_import_row r
+    where r.import_id = p_import.id
+      and r.row_no > p_after
+      and (r.status = 'imported' or (r.status = 'rejected' and p_has_many_rejects))
+    order by r.row_no
+    limit p_limit);
+  v_count int;
+begin
+  if p_has_many_rejects then
+    update mdm.aa_import i
+    set report = coalesce(i.report, '{}') || '{"rejects_deleted": true}'
+    where i.id = p_import.id
+      and i.report -> 'rejects_deleted' is null;
+  end if;
+  delete from mdm.aa_import_row r
+  where r.import_id = p_import.id
+    and r.row_no between v_row_nos[1] and v_row_nos[cardinality(v_row_nos)]
+    and (r.status = 'imported' or (r.status = 'rejected' and p_has_many_rejects));
+  get diagnostics o_deleted = row_count;
+  o_after := v_row_nos[p_limit];
+
+  if o_after is null and not p_has_many_rejects then
+    delete from mdm.aa_import_row r
+    where r.import_id = p_import.id
+      and r.status = 'rejected';
+    get diagnostics v_count = row_count;
+    o_deleted := o_deleted + v_count;
+  end if;
+end
+$$;
+
+comment on function mdm._purge_rows_of(mdm.aa_import, int, int, boolean) is
+  'Deletes the next processed rows of an import after row p_after. o_after is NULL if none is left. Private.';
+
 create or replace function mdm._purge_import_rows(
   p_before timestamptz,
   p_after text,
@@ -20,66 +70,36 @@ declare
   v_after_row int := coalesce(nullif(split_part(p_after, ' ', 2), '')::int, 0);
   v_batch uuid[] := array(select i.id from mdm.aa_import i where i.id >= v_from order by i.id limit p_limit);
   v_import_id uuid;
-  v_row_nos int[];
-  v_count int;
+  v_import mdm.aa_import;
+  v_purged record;
 begin
   perform mdm.require_visible_rows(p_update => '{aa_import}', p_delete => '{aa_import_row}');
   o_deleted := 0;
-  -- The lock keeps an import from being submitted again meanwhile.
-  for v_import_id in
-    with expired as materialized (
-      select i.id, i.tenant_id
-      from mdm.aa_import i
-      where i.id = any (v_batch)
-        and i.status = 'done'
-        and i.completed_at < p_before
-        and exists (select from mdm.aa_import_row r where r.import_id = i.id and r.status <> 'pending' offset 0)),
-    unfinished as materialized (
-      select o.tenant_id, o.entity_type_id,
-        min(coalesce((select s.submitted_at from mdm.aa_import_state s where s.import_id = o.id), '-infinity')) as since
-      from mdm.aa_import o
-      where o.tenant_id = any (array(select e.tenant_id from expired e))
-        and o.status in ('pending', 'running', 'failed')
-      group by o.tenant_id, o.entity_type_id)
-    select i.id
+  foreach v_import_id in array v_batch loop
+    -- The lock keeps an import from being submitted again meanwhile.
+    select i.*
+    into v_import
     from mdm.aa_import i
-    where i.id = any (array(select e.id from expired e))
-      and i.status = 'done'
-      and i.completed_at < p_before
-      -- When an earlier import is replayed, it reads these rows to keep the values that they wrote.
-      and not exists (
-        select
-        from unfinished u
-        where u.tenant_id = i.tenant_id
-          and u.entity_type_id = i.entity_type_id
-          and u.since <= i.completed_at)
-    order by i.id
-    for no key update of i skip locked
-  loop
-    v_row_nos := array(
-      select o.row_no
-      from mdm.aa_import_row o
-      where o.import_id = v_import_id
-        and o.row_no > case when v_import_id = v_from then v_after_row else 0 end
-        and o.status = 'imported'
-      order by o.row_no
-      limit p_limit - o_deleted);
-    delete from mdm.aa_import_row r
-    where r.import_id = v_import_id
-      and r.row_no = any (v_row_nos);
-    get diagnostics v_count = row_count;
-    o_deleted := o_deleted + v_count;
+    where i.id = v_import_id
+      -- In this form, the conditions run in order, and select no other index.
+      and case when i.status = 'done' and i.completed_at < p_before then
+        exists (select from mdm.aa_import_row r where r.import_id = v_import_id and r.status <> 'pending')
+        -- When an earlier import is replayed, it reads these rows to keep the values that they wrote.
+        and not exists (
+          select
+          from mdm._unfinished_imports(i.tenant_id, i.entity_type_id) u
+          where u.status in ('pending', 'running', 'failed')
+            and coalesce((select s.submitted_at from mdm.aa_import_state s where s.import_id = u.id), '-infinity')
+              <= i.completed_at)
+      end
+    for no key update of i skip locked;
+    continue when not found;
 
-    -- The rejected rows go last and together, so that an export has all of them or none.
-    if o_deleted < p_limit then
-      delete from mdm.aa_import_row r
-      where r.import_id = v_import_id
-        and r.status = 'rejected';
-      get diagnostics v_count = row_count;
-      o_deleted := o_deleted + v_count;
-    end if;
-    if o_deleted >= p_limit then
-      o_after := concat_ws(' ', v_import_id, v_row_nos[cardinality(v_row_nos)]);
+    v_purged := mdm._purge_rows_of(v_import, case when v_import_id = v_from then v_after_row else 0 end,
+      p_limit - o_deleted, v_import.rows_rejected > p_limit or coalesce(v_import.report ? 'rejects_deleted', false));
+    o_deleted := o_deleted + v_purged.o_deleted;
+    if v_purged.o_after is not null or o_deleted >= p_limit then
+      o_after := concat_ws(' ', v_import_id, v_purged.o_after);
       return;
     end if;
   end loop;

@@ -12,7 +12,7 @@ as $$
   ),
   dangling as (
     select d.row_no, format('%s: there is no entity %s', a.attribute_key, left(d.key, 100)) as error
-    from mdm.ddm_entity_type_attribute a
+    from mdm._references_of(p_import.entity_type_id) a
     cross join lateral (
       select c.row_no, f.key
       from checked c
@@ -20,9 +20,7 @@ as $$
       where c.is_readable
       except
       select m.row_no, m.given_key
-      from mdm._match_spellings(p_import, a.reference_type_id, a.attribute_key) m) d
-    where a.entity_type_id = p_import.entity_type_id
-      and a.reference_type_id is not null
+      from mdm._match_spellings(p_import, a.type_id, a.attribute_key) m) d
   ),
   errors as (
     select e.row_no, left(string_agg(e.error, '; ' order by e.error), 2000) as error

@@ -115,6 +115,25 @@ $$;
 comment on function mdm._is_moment(text, text) is
   'Whether a text is an ISO 8601 date or timestamp, as p_data_type says. Private.';
 
+-- "offset 0" keeps the planner from the index on reference_type_id, which holds the references of all types.
+create or replace function mdm._references_of(p_type_id uuid)
+returns table (attribute_key text, type_id uuid, conversion text)
+language sql
+stable
+parallel safe
+as $$
+  select a.attribute_key::text, a.reference_type_id, mdm._conversion_of(a.data_type::text)
+  from (
+    select o.attribute_key, o.reference_type_id, o.data_type
+    from mdm.ddm_entity_type_attribute o
+    where o.entity_type_id = p_type_id
+    offset 0) a
+  where a.reference_type_id is not null;
+$$;
+
+comment on function mdm._references_of(uuid) is
+  'Lists the attributes of a type that refer to entities, with the type that they refer to. Private.';
+
 -- A loader that passes a header on as it is stages names such as Name, and a blank for each empty column.
 create or replace function mdm._match_attributes(p_import mdm.aa_import)
 returns void

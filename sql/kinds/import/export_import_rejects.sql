@@ -10,6 +10,12 @@ as $$
   select mdm.require_isolation();
   select mdm._require_import_access();
   select mdm.require_visible_rows('{aa_import, aa_import_row}');
+  select mdm._refuse('MJ005', format('the rows of import %s have been deleted by their retention', l.import_id), null,
+    'Use --dry-run --rejects on the original file.')
+  from mdm.list_imports(p_import_id => p_import_id) l
+  where l.import_id = p_import_id
+    and l.status = 'done'
+    and l.report ? 'rejects_deleted';
 
   -- Empty if the login is bound to other tenants.
   with visible as materialized (
@@ -43,4 +49,4 @@ $$;
 comment on function mdm.export_import_rejects(uuid) is
   'Returns all rejected rows of an import with their values. superseded_by is the later row with the same key that '
   'counts instead; importing this row again would undo that one. For an uploading import, it returns those of a dry '
-  'run. Errors: MJ007 the caller lacks SELECT on aa_import_row.';
+  'run. Errors: MJ005 retention has deleted some of them, MJ007 the caller lacks SELECT on aa_import_row.';

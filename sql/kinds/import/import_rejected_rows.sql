@@ -13,5 +13,5 @@ as $$
 $$;
 
 comment on function mdm.import_rejected_rows(uuid) is
-  'Like mdm.export_import_rejects, without the superseded rows. Errors: MJ007 the caller lacks SELECT on '
-  'aa_import_row.';
+  'Like mdm.export_import_rejects, without the superseded rows. Errors: MJ005 retention has deleted some of them, '
+  'MJ007 the caller lacks SELECT on aa_import_row.';

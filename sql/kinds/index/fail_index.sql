@@ -5,6 +5,8 @@ language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 set lock_timeout = '2s'
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   v_job record;

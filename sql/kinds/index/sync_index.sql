@@ -8,6 +8,8 @@ security definer
 set search_path = pg_catalog, pg_temp
 -- A user's open transaction may have locked the row whose status is updated.
 set lock_timeout = '2s'
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   v_job record;

@@ -11,10 +11,21 @@ begin
     -- Write each definition as pg_get_indexdef prints it, so that the same index is recognized under another name.
     from (values
       ('ddm_entity', 'ix_ddm_entity_tenant_type', 'btree (tenant_id, entity_type_id, id)',
-        'each chunk of a reindex reads all entities of its tenant and type')
+        'each chunk of a reindex reads all entities of its tenant and type'),
+      -- The body of mdm._key_stem. It comes first, so that no other query mistakes this index for another.
+      ('ddm_entity', 'ix_ddm_entity_key_spelling',
+        case when getdatabaseencoding() = 'UTF8' then
+          E'btree (rtrim(regexp_replace(lower(NORMALIZE(entity_key)), ''[\\s\\u0085\\u00a0\\u1680\\u2000-\\u200b'
+          '\\u2028\\u2029\\u202f\\u205f\\u2060\\u3000\\ufeff]''::text, ''''::text, ''g''::text), ''.0''::text), '
+          'tenant_id, entity_type_id)'
+        end,
+        'each import with a new key reads all keys of its tenant and type'),
+      ('aa_import', 'ix_aa_import_history', 'btree (tenant_id, entity_type_id, status, completed_at)',
+        'each chunk of an import reads all earlier imports of its tenant or type')
     ) w (table_name, name, definition, drawback)
     join pg_catalog.pg_class c on c.oid = to_regclass('mdm.' || w.table_name)
     where c.relkind in ('r', 'p')
+      and w.definition is not null
       and not exists (
         select
         from pg_catalog.pg_index i

@@ -156,6 +156,21 @@ def test_only_old_done_imports_lose_their_rows_and_rejects_go_last(conn, connect
     assert uploads.the_import(conn, imports["old"])["rows_rejected"] == 2
 
 
+def test_many_rejects_go_in_batches_and_are_not_exported_in_part(conn, connect, tenant):
+    import_id = uploads.upload(conn, tenant, make_type(conn), [(None, {})] * 25)
+    uploads.run_chunks(conn, claim_one(conn, "bulk_import"))
+    conn.execute("update mdm.aa_import set completed_at = completed_at - interval '960 hours'")
+    worker = connect(role="mdm_worker")
+    keep(conn, "aa_import_row")
+
+    clean_up(worker, limit=1)
+    assert 0 < len(uploads.outcomes(conn, import_id)) < 25
+    with refused("MJ005", match="retention"):
+        call(conn, "export_import_rejects", import_id=import_id)
+    clean_up(worker, steps=3, limit=1)
+    assert uploads.outcomes(conn, import_id) == []
+
+
 def test_doctor_warns_of_a_large_table_without_retention(conn, dsn, monkeypatch):
     assert {each["check"]: each["state"] for each in json.loads(run(dsn, "doctor", "--json")[1])}["retention"] == "ok"
     monkeypatch.setattr("jobrunner.db.queries.inspect.LARGE_TABLE_BYTES", 0)

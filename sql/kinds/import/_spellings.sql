@@ -1,0 +1,166 @@
+-- The rule by which a staged key names an entity.
+
+-- A row that is matched to an entity has its exact key. An earlier release may have staged others untrimmed.
+create or replace function mdm._staged_key(p_entity_key text, p_entity_id uuid)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case when p_entity_id is null then btrim(p_entity_key) else p_entity_key end;
+$$;
+
+comment on function mdm._staged_key(text, uuid) is 'The key under which a staged row is stored. Private.';
+
+create or replace function mdm._referenced_keys(p_value jsonb)
+returns setof text
+language sql
+immutable
+parallel safe
+as $$
+  select e.value #>> '{}'
+  from jsonb_array_elements('[]' || p_value) e
+  where jsonb_typeof(e.value) in ('string', 'number', 'boolean');
+$$;
+
+comment on function mdm._referenced_keys(jsonb) is 'The keys in a reference or in a list of references. Private.';
+
+-- A number format can show 250 as 250.00, and releases have stored such a key in either way.
+create or replace function mdm._is_padded(p_import_id uuid, p_attribute_key text)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select exists (
+    select
+    from mdm.aa_import_state s
+    where s.import_id = p_import_id
+      and s.source -> 'padded' @> case
+        when p_attribute_key is null then s.source -> 'key'
+        else jsonb_path_query_first(s.source, 'strict $.columns[*] ? (@[1] == $key)[0]',
+          jsonb_build_object('key', p_attribute_key), true)
+      end);
+$$;
+
+comment on function mdm._is_padded(uuid, text) is
+  'Whether a number format adds zeros in the file''s key column, or in that of p_attribute_key. Private.';
+
+create or replace function mdm._comparable_key(p_key text, p_is_padded boolean)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case when p_is_padded then regexp_replace(p_key, '^([0-9]+)\.0+$', '\1') else p_key end;
+$$;
+
+comment on function mdm._comparable_key(text, boolean) is
+  'A key without the zeros that a format may have added. Private.';
+
+-- The one rule for keys: surrounding white space and Unicode form do not matter, nor does case unless the import has
+-- exact keys. Stored keys may already collide under this rule, so the closest spelling wins.
+create or replace function mdm._match_spellings(p_import mdm.aa_import, p_type_id uuid, p_attribute_key text)
+returns table (row_no int, given_key text, entity_key text, entity_id uuid, is_ambiguous boolean)
+language sql
+stable
+parallel safe
+as $$
+  with source as materialized (
+    select mdm._is_padded(p_import.id, p_attribute_key) as is_padded,
+      exists (
+        select
+        from mdm.ddm_entity_type_attribute a
+        where a.entity_type_id = p_import.entity_type_id
+          and a.attribute_key = p_attribute_key
+          and mdm._conversion_of(a.data_type::text) = 'json') as is_json
+  ),
+  given as materialized (
+    select r.row_no, k.key, mdm._clean_text(k.key) as clean
+    from mdm.aa_import_row r
+    cross join lateral (
+      select r.entity_key::text
+      where p_attribute_key is null
+      union all
+      select f.key
+      from mdm._referenced_keys(case
+        when (select s.is_json from source s) then mdm._read_json(r.attributes -> p_attribute_key)
+        else r.attributes -> p_attribute_key
+      end) f (key)
+      where p_attribute_key is not null) k (key)
+    where r.import_id = p_import.id
+      and r.status = 'pending'
+  ),
+  -- Reading four entities costs about as much as looking one up. So a large import reads its type, and a small one asks
+  -- for its keys.
+  budget as materialized (
+    select 4 * count(*) as entities
+    from given g
+  ),
+  listed as materialized (
+    select e.entity_key as key, e.id
+    from mdm._list_entities(p_import.tenant_id, p_type_id, (select b.entities from budget b) + 1) e
+  ),
+  strategy as materialized (
+    select count(*) > (select b.entities from budget b) as looks_up
+    from listed l
+  ),
+  found as materialized (
+    select e.entity_key as key, e.id
+    from mdm._find_spellings(p_import.tenant_id, p_type_id,
+      array(select distinct g.key from given g where g.clean <> ''), (select s.is_padded from source s)) e
+  ),
+  known as (
+    select l.key, l.id
+    from listed l
+    where not (select s.looks_up from strategy s)
+    union all
+    select f.key, f.id
+    from found f
+    where (select s.looks_up from strategy s)
+    union all
+    -- Keys that unfinished imports are about to store. None is closer than a key that is stored exactly.
+    select r.key, r.entity_id
+    from mdm._unfinished_imports(p_import.tenant_id, p_type_id) i
+    cross join lateral (
+      select mdm._staged_key(r.entity_key, r.entity_id) as key, r.entity_id
+      from mdm.aa_import_row r
+      where r.import_id = i.id
+        and r.row_no > i.last_row_no
+        and r.status = 'pending'
+      offset 0) r
+    where i.status in ('running', 'failed')
+      and i.rows_total is not null
+      and case
+        when (select s.is_padded from source s) or not (select s.looks_up from strategy s) then true
+        else exists (select g.key from given g where g.clean <> '' except select f.key from found f)
+      end
+  ),
+  candidates as (
+    select g.row_no, g.key as given_key, k.key, k.id,
+      case
+        when k.key = g.key then 0
+        when k.key = btrim(g.key) then 1
+        when k.key = g.clean then 2
+        when mdm._clean_text(k.key) = g.clean then 3
+        when lower(mdm._clean_text(k.key)) = lower(g.clean) then 4
+        -- Only zeros differ. If both spellings of a row's key are stored, nothing says which one the file means.
+        when p_attribute_key is null and g.clean like '%.%' then 0
+        else 3
+      end as distance
+    from given g
+    join known k on mdm._comparable_key(lower(mdm._clean_text(k.key)), (select s.is_padded from source s))
+      = mdm._comparable_key(lower(g.clean), (select s.is_padded from source s))
+    where g.clean <> ''
+  )
+  select distinct on (c.row_no, c.given_key) c.row_no, c.given_key, c.key, c.id,
+    c.key <> max(c.key) over (partition by c.row_no, c.given_key, c.distance)
+  from candidates c
+  where c.distance < 4
+    or not exists (select from mdm.aa_import_state s where s.import_id = p_import.id and s.exact_keys)
+  order by c.row_no, c.given_key, c.distance, c.key, c.id;
+$$;
+
+comment on function mdm._match_spellings(mdm.aa_import, uuid, text) is
+  'Finds the stored spelling of the key of each pending row, or of the references in p_attribute_key. Returns no row '
+  'for a new key. Private.';
