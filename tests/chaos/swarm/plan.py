@@ -112,6 +112,8 @@ class _Planner:
             settings["on_death"] = features.REACTION
         if settings.get("strict_order"):
             settings.pop("max_running_per_lock_key", None)
+        if settings.get("max_attempts") == 1:  # the setting would have no effect, and its declaration warns of that
+            settings.pop("idempotent", None)
         bulk = self.bulk_options(settings) if self.maybe("bulk", 0.4) else None
         return {"settings": settings, "async": self.maybe("async"), "bulk": bulk}
 
