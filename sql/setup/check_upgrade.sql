@@ -31,7 +31,7 @@ declare
 begin
   -- Version 0.1.0 recorded its migrations only in yoyo's table, without checksums. Where nothing is installed, that
   -- table is somebody else's, which obstacles/names.sql reports.
-  if to_regclass('mdm._yoyo_migration') is not null and current_setting('mdm.installed_version') <> '' then
+  if to_regclass('mdm._yoyo_migration') is not null and to_regprocedure('mdm.job_schema_version()') is not null then
     v_applied := (select coalesce(jsonb_object_agg(y.migration_id, null::text), '{}') from mdm._yoyo_migration y);
   end if;
   if to_regclass('mdm.aa_schema_migration') is not null then

@@ -11,6 +11,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from factories.jobs import actions, enqueue, value
+from incli import run
 from installed import dump, hand_to_plain_owner, try_install
 from jobrunner import schema
 from jobrunner.errors import SchemaError
@@ -131,7 +132,10 @@ def refusal(attempt, dsn, **options):
 def refusals(server, dsn, *, engine_only=False, no_roles=False):
     """Return what --check and each of the three installers say."""
     options = {"engine_only": engine_only, "no_roles": no_roles}
-    said = [refusal(attempt, dsn, **options) for attempt in (schema.check, schema.migrate)]
+    flags = ["--engine"] * engine_only + ["--no-roles"] * no_roles
+    exit_code, _, printed = run(dsn, "migrate", "--check", *flags)
+    assert exit_code == 3
+    said = [printed, refusal(schema.migrate, dsn, **options)]
     code, errors = try_install(server, dsn, "engine.sql" if engine_only else "install.sql", f"-vno_roles={no_roles}")
     assert code == 3
     with psycopg.connect(dsn, autocommit=True) as conn, pytest.raises(psycopg.Error) as raised:
@@ -167,6 +171,10 @@ def test_first_installation_lists_everything_and_its_sql_clears_the_way(pg_serve
     caplog.clear()
     assert schema.check(empty_dsn).current
     assert "stand-ins" not in caplog.text
+    conn.execute("alter function mdm.platform_get_job rename to get_job")
+    overloads = [line for line in run(empty_dsn, "doctor")[1].splitlines() if "get_job" in line]
+    assert len(overloads) == 1, "no call can be meant for both functions if they take different numbers of arguments"
+    assert "get_job(uuid)" in overloads[0]
 
 
 def test_obstacles_that_need_a_decision_get_no_sql(empty_dsn, connect):
@@ -176,7 +184,7 @@ def test_obstacles_that_need_a_decision_get_no_sql(empty_dsn, connect):
     for expected in (
         "The engine: yoyo's tables in schema mdm hold the history of another application",
         "The engine: mdm.aa_tenant does not allow UPDATE",
-        "(id, name, kind) values (gen_random_uuid(), 'unknown', <kind>);",
+        "(id, name, kind) select gen_random_uuid(), 'unknown', <kind> where not exists",
         "bulk_import: type mdm.import_status is not an enum",
         "bulk_import: Only a warning: column mdm.ddm_entity.version is mandatory",
         "email_send: mdm.aa_tenant is not a table, so the stand-in for mdm.aa_email_log cannot have a foreign key",
@@ -234,11 +242,15 @@ def test_adding_the_kinds_is_their_first_installation(empty_dsn, connect):
     conn.execute(f"{ACME} create type mdm.email_status as enum ('sent'); create table mdm.aa_import_lock ()")
     schema.migrate(empty_dsn, engine_only=True)
     assert schema.check(empty_dsn).current
+    conn.execute("reset role; select mdm.set_shared_limit('reindex')")
     for attempt in (schema.check, schema.migrate):
         report = refusal(attempt, empty_dsn, engine_only=False)
-        assert_lists(
-            report, {"All built-in kinds": ["table mdm.aa_import_lock has"], "email_send": ["enum mdm.email_status"]}
-        )
+        expected = {
+            "All built-in kinds": ["table mdm.aa_import_lock has"],
+            "email_send": ["enum mdm.email_status lacks"],
+            "reindex": ["the shared limit reindex has"],
+        }
+        assert_lists(report, expected)
         assert "installs the engine alone." in report
 
 

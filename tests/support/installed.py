@@ -61,7 +61,8 @@ def try_install(server: Server, dsn: str, name: str = "install.sql", *options: s
 
 def install(server: Server, dsn: str, name: str = "install.sql", *options: str) -> None:
     """The same, with success and nothing said."""
-    assert try_install(server, dsn, name, *options) == (0, "")
+    result = try_install(server, dsn, name, *options)
+    assert result == (0, ""), result[1]
 
 
 def notices_of(conn: psycopg.Connection) -> list[str]:

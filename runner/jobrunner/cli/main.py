@@ -17,7 +17,7 @@ from jobrunner.cli.run.command import run
 from jobrunner.cli.run.signals import exit_process
 from jobrunner.cli.subcommands import SUBCOMMANDS, LazyGroup, load_subcommand
 from jobrunner.cli.translate import translated
-from jobrunner.errors import InterruptedCommand, JobrunnerError, UsageError
+from jobrunner.errors import InterruptedCommand, JobrunnerError, ObstacleError, UsageError
 from jobrunner.launcher import reworded
 from jobrunner.platforms import use_utf8_output
 
@@ -48,7 +48,7 @@ def preload(arguments: list[str]) -> None:
 
 
 def main() -> NoReturn:
-    """Run the command line. Every error is one line that names the remedy."""
+    """Run the command line. Every error names the remedy, and all but the installer's report are one line."""
     threading.excepthook = logs.log_death
     use_utf8_output()
     exit_process(execute(sys.argv[1:]))
@@ -59,6 +59,9 @@ def execute(arguments: list[str]) -> int:
     environment.drop_service_ports(os.environ)
     try:
         code = int(_command()(arguments, prog_name="jobrunner", standalone_mode=False) or 0)
+    except ObstacleError as error:
+        print(f"jobrunner: {error}", file=sys.stderr)  # with its lines, because it has SQL to copy
+        return error.exit_code
     except JobrunnerError as error:
         return _complain(str(error), error.exit_code)
     except _ParseError as error:

@@ -19,7 +19,7 @@ from jobrunner.db.connect_failures import DsnError
 from jobrunner.db.dsn import connect_error
 from jobrunner.db.dsn_function import Dsn, current_dsn
 from jobrunner.db.queries import bookkeeping
-from jobrunner.errors import SchemaError, UsageError
+from jobrunner.errors import ObstacleError, SchemaError, UsageError
 from jobrunner.schema.files import migration_checksum, migration_files, migration_statements, text_of
 
 Connection: TypeAlias = psycopg.Connection[Any]
@@ -32,6 +32,7 @@ SETTINGS: Final = {
 }
 # Ends the statement of a killed installer, so that the next one need not wait. Servers on Windows refuse it.
 OPTIONAL_SETTINGS: Final = {"client_connection_check_interval": "1s"}
+REPORT: Final = "setup/obstacles/report.sql"
 POOL_WAIT_SECONDS: Final = 5.0
 REMEDIES: Final = {
     "55P03": "a long transaction holds a lock: it is safe to try again",
@@ -173,6 +174,8 @@ def _run_file(conn: Connection, path: str) -> None:
     try:
         conn.execute(text_of(path).encode(), prepare=False)
     except psycopg.Error as error:
+        if path == REPORT and isinstance(error, psycopg.errors.ObjectNotInPrerequisiteState):
+            raise ObstacleError(f"{error.diag.message_primary}. {error.diag.message_hint}") from error
         raise SchemaError(f"sql/{path}: {_explain(error)}") from error
 
 

@@ -1,7 +1,8 @@
 -- Inserts the rows that the built-in kinds start with.
 call mdm._seed_kinds();
 
--- Beside the engine alone, the names of the built-in kinds were free.
+-- Beside the engine alone, the names of the built-in kinds were free. The preflight has checked that too, but a limit
+-- may have been created since.
 do $check$
 begin
   perform mdm._refuse('MJ005', format('the shared limit %s has the name of a built-in kind', l.name), null,

@@ -3,7 +3,7 @@ do $$
 declare
   c_owner constant oid := to_regrole(quote_ident(current_setting('mdm.owner')));
   c_uses_roles constant boolean := to_regprocedure('mdm._no_roles()') is null;
-  c_is_installed constant boolean := current_setting('mdm.installed_version') <> '';
+  c_is_installed constant boolean := to_regprocedure('mdm.job_schema_version()') is not null;
   c_is_begun constant boolean := c_is_installed or to_regclass('mdm.aa_schema_migration') is not null;
   c_is_copy constant boolean := current_setting('mdm.adopting') <> '';
   c_queue_owner constant oid := (select c.relowner from pg_catalog.pg_class c where c.oid = to_regclass('mdm.aa_job'));
@@ -137,5 +137,30 @@ begin
     end if;
   end if;
   perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || coalesce(v_found, '[]'))::text, true);
+end
+$$;
+
+-- Beside the engine alone, a shared limit may have taken the name of a built-in kind.
+do $$
+begin
+  if current_setting('mdm.has_kinds')::boolean
+    or current_setting('mdm.adopting') <> ''
+    or not exists (
+      select
+      from pg_catalog.pg_class c
+      where c.oid = to_regclass('mdm.aa_job_shared_limit')
+        and pg_get_userbyid(c.relowner) = 'mdm_owner'
+        and has_table_privilege(c.oid, 'select'))
+  then
+    return;
+  end if;
+  perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || coalesce(jsonb_agg(o), '[]'))::text,
+    true)
+  from (
+    select jsonb_build_array(l.name) as kinds, 'always' as stops,
+      format('the shared limit %s has the name of a built-in kind. Move its kinds to a limit with another name, and '
+        'drop it.', l.name) as problem
+    from mdm.aa_job_shared_limit l
+    where current_setting('mdm.contract')::jsonb @> jsonb_build_array(jsonb_build_object('kinds', array[l.name]))) o;
 end
 $$;

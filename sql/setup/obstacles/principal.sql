@@ -38,21 +38,15 @@ begin
       and a.attnotnull and not a.atthasdef and a.attidentity = ''
       and a.attname not in ('id', 'name')
     order by a.attnum);
-  v_insert := format('insert into mdm.aa_principal (%s) values (%s);',
-    array_to_string('{id, name}' || v_columns, ', '),
-    concat('gen_random_uuid(), ''unknown''', ', <' || nullif(array_to_string(v_columns, '>, <'), '') || '>'));
-  perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || jsonb_agg(o))::text, true)
-  from (
-    select format('%I may not read mdm.aa_principal, to look for the principal "unknown".', current_user) as problem,
-      array[format('grant select on mdm.aa_principal to %I;', current_user)] as cure, 'always' as stops
-    where not has_any_column_privilege(c_table, 'select')
-      and not pg_has_role(to_regrole(quote_ident(current_setting('mdm.owner'))), 'usage')
-    union all
-    select concat(
-        format('mdm.aa_principal refuses the principal "unknown", which stands for logins without one (%s). ',
-          v_refusal),
-        'Add a row with that name yourself',
-        case when cardinality(v_columns) > 0 then ', with values of your choice: ' || v_insert else '.' end),
-      case when cardinality(v_columns) = 0 then array[v_insert] end, 'always') o;
+  v_insert := format('insert into mdm.aa_principal (%s) select gen_random_uuid(), ''unknown''%s where not exists '
+    '(select from mdm.aa_principal where name = ''unknown'');',
+    array_to_string('{id, name}' || v_columns, ', '), ', <' || nullif(array_to_string(v_columns, '>, <'), '') || '>');
+  perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || jsonb_build_object(
+    'problem', concat(
+      format('mdm.aa_principal refuses the principal "unknown", which stands for logins without one (%s). ', v_refusal),
+      'Add a row with that name yourself',
+      case when cardinality(v_columns) > 0 then ', with values of your choice: ' || v_insert else '.' end),
+    'cure', case when cardinality(v_columns) = 0 then array[v_insert] end,
+    'stops', 'always'))::text, true);
 end
 $$;

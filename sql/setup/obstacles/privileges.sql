@@ -47,7 +47,7 @@ begin
       join pg_catalog.pg_namespace n on n.nspname = 'mdm'
       where c_uses_roles
         -- An installation has had these, and an adoption has its own check.
-        and case when s.kinds is null then current_setting('mdm.installed_version') = ''
+        and case when s.kinds is null then to_regprocedure('mdm.job_schema_version()') is null
           else current_setting('mdm.with_kinds')::boolean and not current_setting('mdm.has_kinds')::boolean end
         and not coalesce(has_schema_privilege(to_regrole(r.role), n.oid, s.privilege), false)
         and not has_schema_privilege(n.oid, s.privilege || ' with grant option')),

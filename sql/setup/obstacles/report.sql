@@ -3,7 +3,7 @@
 do $$
 declare
   c_line constant text := chr(10);
-  c_engine_is_new constant boolean := current_setting('mdm.installed_version') = '';
+  c_engine_is_new constant boolean := to_regprocedure('mdm.job_schema_version()') is null;
   c_kinds_are_new constant boolean := not current_setting('mdm.has_kinds')::boolean;
   v_stopping bigint;
   v_stops_kinds boolean;

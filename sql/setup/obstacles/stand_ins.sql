@@ -7,7 +7,7 @@ declare
   v_used text;
   v_created text;
 begin
-  if current_setting('mdm.installed_version') <> ''
+  if to_regprocedure('mdm.job_schema_version()') is not null
     and (current_setting('mdm.has_kinds')::boolean or not current_setting('mdm.with_kinds')::boolean)
   then
     return;

@@ -12,8 +12,8 @@ declare
   c_owner constant name := coalesce(
     (select pg_get_userbyid(p.proowner) from pg_catalog.pg_proc p where p.oid = to_regprocedure('mdm._no_roles()')),
     'mdm_owner');
-  -- In a copy that is not yet adopted, the stand-ins belong to the owner of the queue.
-  c_stand_in_owners constant name[] := array[c_owner, 'mdm_platform', 'mdm_entity_owner'] || array(
+  -- These may also own a platform's tables, so the comment decides. The last owns a copy that is not yet adopted.
+  c_stand_in_owners constant name[] := array[c_owner, 'mdm_entity_owner'] || array(
     select pg_get_userbyid(c.relowner)
     from pg_catalog.pg_class c
     where c.oid = to_regclass('mdm.aa_job') and current_setting('mdm.adopting') <> '');
@@ -29,8 +29,9 @@ begin
   perform set_config('mdm.platform', coalesce(jsonb_agg(e.entry || to_jsonb(o) order by e.place), '[]')::text, true)
   from jsonb_array_elements(current_setting('mdm.contract')::jsonb) with ordinality e (entry, place)
   cross join lateral (
-    select c.oid, pg_get_userbyid(c.relowner) = any (c_stand_in_owners)
-      and coalesce(obj_description(c.oid, 'pg_class') like '%stand-in%', false)
+    select c.oid, pg_get_userbyid(c.relowner) = 'mdm_platform'
+      or (pg_get_userbyid(c.relowner) = any (c_stand_in_owners)
+        and coalesce(obj_description(c.oid, 'pg_class') like '%stand-in%', false))
     from pg_catalog.pg_class c
     where c.oid = to_regclass('mdm.' || (e.entry ->> 'table'))
     union all

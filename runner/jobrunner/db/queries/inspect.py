@@ -141,6 +141,8 @@ def intruders(routines: list[str]) -> Call[Rows]:
              and p.proowner <> to_regrole('mdm_owner')
              and o.proowner = to_regrole('mdm_owner')
              and o.proname = any (%(routines)s)
+             and (p.provariadic <> 0 or int4range(p.pronargs - p.pronargdefaults, p.pronargs, '[]')
+               && int4range(o.pronargs - o.pronargdefaults, o.pronargs, '[]'))
            order by 1""",
         list,
         {"routines": routines},

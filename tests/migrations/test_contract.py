@@ -1,0 +1,95 @@
+"""The contract with a platform is complete: it agrees with the stand-ins, and with the statements that use them."""
+
+import re
+from collections import defaultdict
+
+import psycopg
+import pytest
+
+from devkit.manual.platform_contract import entries
+from factories.jobs import value
+from jobrunner.schema.files import phase_files, text_of
+from servers.cluster import missing
+
+# Each of these uses a column that only the stand-in has, after making sure that the table is the stand-in.
+FOR_STAND_INS = set()
+
+
+@pytest.fixture
+def contract(conn):
+    return entries(conn)
+
+
+def listed(contract, key):
+    """Return one list of all entries, by table or type."""
+    found = defaultdict(set)
+    for entry in contract:
+        for item in entry.listed(key):
+            found[entry.name].add(tuple(item["columns"]) if key == "unique" else item.split()[0])
+    return found
+
+
+@pytest.mark.quick
+def test_contract_has_the_foreign_keys_and_labels_of_the_stand_ins(conn, contract):
+    stand_ins = conn.execute(
+        """select c.relname, array(select k.confrelid::regclass::text from pg_constraint k
+             where k.conrelid = c.oid and k.contype = 'f')
+           from pg_class c where c.relkind = 'r' and c.relowner::regrole::text in ('mdm_platform', 'mdm_entity_owner')"""
+    ).fetchall()
+    references = listed(contract, "references")
+    assert {name: {each.removeprefix("mdm.") for each in targets} for name, targets in stand_ins} == {
+        name: references[name] for name in listed(contract, "columns")
+    }
+    enums = conn.execute(
+        """select t.typname, array_agg(e.enumlabel::text) from pg_type t join pg_enum e on e.enumtypid = t.oid
+           where t.typowner = 'mdm_platform'::regrole group by 1"""
+    )
+    assert {name: set(labels) for name, labels in enums} == listed(contract, "labels")
+
+
+@pytest.mark.quick
+def test_contract_has_the_columns_and_conflict_targets_of_every_insert(contract):
+    tables = listed(contract, "columns").keys() - {
+        entry.name for entry in contract if "insert" in entry.listed("stand_in")
+    }
+    filled, targets = listed(contract, "insert"), defaultdict(set)
+    code = re.sub(r"--.*", "", "".join(text_of(path) for path in phase_files("repeatable")))
+    for table, columns, rest in re.findall(r"insert into mdm\.(\w+)(?: as \w+)? \(([^)]*)\)(?=([^;]*))", code):
+        if table in tables:
+            assert set(re.findall(r"\w+", columns)) == filled[table], table
+            for target in re.findall(r"on conflict \(([^)]*)\)", rest.split("insert into")[0]):
+                targets[table].add(tuple(target.split(", ")))
+    assert targets == listed(contract, "unique")
+
+
+def test_no_function_uses_a_column_that_the_contract_leaves_out(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    if not value(conn, "select exists (select from pg_available_extensions where name = 'plpgsql_check')"):
+        missing("plpgsql_check", "this server has no such extension")
+    conn.execute("create extension plpgsql_check")
+    columns = listed(entries(conn), "columns")
+    for table, needed in columns.items():
+        query = "select attname from pg_attribute where attrelid = %s::regclass and attnum > 0"
+        for (name,) in conn.execute(query, [f"mdm.{table}"]).fetchall():
+            if name not in needed:
+                conn.execute(f"alter table mdm.{table} drop column {name}")  # which a view of ours would prevent
+
+    users = conn.execute(
+        """select p.oid, p.proname, l.lanname, (select min(t.tgrelid) from pg_trigger t where t.tgfoid = p.oid)
+           from pg_proc p join pg_language l on l.oid = p.prolang
+           where p.pronamespace = 'mdm'::regnamespace and pg_get_functiondef(p.oid) ~ %s""",
+        [rf"mdm\.({'|'.join(columns)})\M"],
+    ).fetchall()
+    assert len(users) > 50
+    broken = {}
+    for oid, name, language, table in users:
+        try:
+            if language == "sql":
+                conn.execute("select fmgr_sql_validator(%s)", [oid])
+            else:
+                query = "select message from plpgsql_check_function_tb(%s::oid, %s::oid) where level = 'error'"
+                for (message,) in conn.execute(query, [oid, table or 0]):
+                    broken[name] = message
+        except psycopg.errors.UndefinedColumn as error:
+            broken[name] = error.diag.message_primary
+    assert broken.keys() == FOR_STAND_INS, broken
