@@ -11,8 +11,11 @@ from factories.jobs import value
 from jobrunner.schema.files import phase_files, text_of
 from servers.cluster import missing
 
-# Each of these uses a column that only the stand-in has, after making sure that the table is the stand-in.
-FOR_STAND_INS = set()
+# These use a further column only after the table has turned out to be our stand-in, or to have that column.
+GUARDED = {
+    *("_seed_engine", "_purge_audit_log", "_purge_email_log"),
+    *("_audit_entries", "_audit_slice", "_first_audit_id", "_signal_sender"),
+}
 
 
 @pytest.fixture
@@ -92,4 +95,4 @@ def test_no_function_uses_a_column_that_the_contract_leaves_out(fresh_dsn, conne
                     broken[name] = message
         except psycopg.errors.UndefinedColumn as error:
             broken[name] = error.diag.message_primary
-    assert broken.keys() == FOR_STAND_INS, broken
+    assert broken.keys() == GUARDED, str(broken)

@@ -207,7 +207,9 @@ def test_installer_that_owns_nothing_hears_what_the_owner_must_run(own_server):
             create table mdm.aa_tenant (id uuid primary key, name text, metadata jsonb);
             create table mdm.aa_principal (id uuid primary key, name text, kind text, role_name name)"""
         )
-        assert 'grant usage, create on schema mdm to "Shop Owner" with grant option' in refusal(schema.migrate, dsn)
+        for flags in ([], ["--check"]):
+            _, _, printed = run(dsn, "migrate", *flags)
+            assert 'grant usage, create on schema mdm to "Shop Owner" with grant option' in printed
         admin.execute('grant usage on schema mdm to "Shop Owner"')
         report = refusal(schema.migrate, dsn)
         assert "and only its owner acme may add labels" in report

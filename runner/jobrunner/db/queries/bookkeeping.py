@@ -19,7 +19,10 @@ def job_schema_version(conn: Connection) -> int | None:
 
 def is_installed(conn: Connection) -> bool:
     """Return whether the database has mdm jobs. Calls none of its functions, which in a copy may be anybody's."""
-    return scalar(conn, "select to_regprocedure('mdm.job_schema_version()')") is not None
+    # Unlike to_regprocedure, this needs no privilege on the schema, so the installer gets to name the missing grant.
+    query = """select exists (select from pg_proc
+        where pronamespace = to_regnamespace('mdm') and proname = 'job_schema_version' and pronargs = 0)"""
+    return bool(scalar(conn, query))
 
 
 def is_copy(conn: Connection) -> bool:
