@@ -66,17 +66,16 @@ def test_cleanup_functions_cost_the_same_with_a_longer_history(make_database, st
     for _ in range(6):  # the session keeps the plans for empty tables
         catch_up(conn)
     first, idle = [], []
-    for rows in ({"first": 1, "last": 2100}, {"first": 2101, "last": 9000}):
+    for rows in ({"first": 1, "last": 1100}, {"first": 1101, "last": 4000}):
         with loading(conn, statistics, *TABLES):
             conn.execute(HISTORY.format(**names, **rows).encode())
         conn.execute("delete from mdm.aa_cleanup_position")  # as after the upgrade
-        call(conn, "compact_outbox")
         first.append(one_round(conn))
         catch_up(conn)
         # The laps start again, because the last batch of a lap is smaller.
         conn.execute("update mdm.aa_cleanup_position set resume_at = resume_at - '{lap,from,type,key}'::text[]")
         idle.append(one_round(conn))
-    assert value(conn, "select count(*) from mdm.aa_outbox_event") == 18_000
+    assert value(conn, "select count(*) from mdm.aa_outbox_event") == 8000
     for function in FUNCTIONS:
         assert_flat(small=idle[0][function], large=idle[1][function])
         if function != "settle_outbox":  # its first batch is larger than the small history

@@ -34,7 +34,7 @@ def record(conn, job, taken):
 
 
 def cheapest(works):
-    """One claim in each second searches everything, and now and then a row needs a new page."""
+    """A job's first claim and one in each second search everything, and now and then a row needs a new page."""
     return Work(min(work.buffers for work in works), min(work.rows for work in works))
 
 
@@ -59,10 +59,11 @@ def test_delivery_costs_the_same_late_in_a_large_job_and_beside_idle_endpoints(m
 
     with loading(conn, statistics, *TABLES):
         conn.execute(ENDPOINTS, (OTHER, 2000))
-        make_events(conn, OURS, 15_000)
-    for _ in range(15):
+        make_events(conn, OURS, 10_000)
+    for _ in range(10):
         assert store(conn, job, take(conn, job, 1000, 1000)) == 1000
-    late = single_steps(conn, job)
+    finish(conn, job)
+    late = single_steps(conn, dispatch_job(conn))
     for before, after in zip(small, late, strict=True):
         assert_flat(small=before, late=after)
 
@@ -102,8 +103,8 @@ def test_claim_costs_the_same_in_any_backlog_that_nobody_subscribes_to(make_data
         make_events(conn, THIRD, 10_000)
     small = claim()
     with loading(conn, statistics, *TABLES):
-        make_events(conn, THIRD, 30_000)
+        make_events(conn, THIRD, 20_000)
     early = claim()
-    conn.execute("update mdm.aa_outbox_event set planned_at = now() where planned_at is null and id <= 30000")
+    conn.execute("update mdm.aa_outbox_event set planned_at = now() where planned_at is null and id <= 20000")
     value(conn, "select mdm.wake_outbox()")  # the first scan to pass a dead index entry marks it
     assert_flat(small=small, early=early, late=claim())

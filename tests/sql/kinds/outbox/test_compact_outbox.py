@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from uuid import UUID
 
 import pytest
 
 from factories.jobs import Connection, call, make_kind, refused, value
+from factories.outbox import make_endpoint
 
 
 def compact(conn: Connection, **parameters: Any) -> int:
@@ -65,3 +67,32 @@ def test_compact_outbox_skips_events_that_others_hold(conn: Connection, connect:
 def test_compact_outbox_refuses_a_limit_out_of_range(conn: Connection, limit: int) -> None:
     with refused("MJ005", match="p_limit must be between 1 and 10000"):
         compact(conn, limit=limit)
+
+
+def make_dead_events(conn: Connection, tenant: UUID, count: int, dispatched: str) -> None:
+    """Write events of one microsecond, each with a dead delivery."""
+    conn.execute(
+        """with events as (
+             insert into mdm.aa_outbox_event (event_type, dispatched_at)
+             select 'dead', now() - %s::interval from generate_series(1, %s) returning id)
+           insert into mdm.aa_webhook_delivery (event_id, endpoint_id, status, completed_at)
+           select id, %s, 'dlq', now() from events""",
+        (dispatched, count, make_endpoint(conn, tenant)),
+    )
+
+
+def test_events_that_must_stay_do_not_make_a_batch_smaller(conn: Connection, tenant: UUID) -> None:
+    make_dead_events(conn, tenant, 250, "40 hours")
+    make_events(conn, 300, "30 hours")
+    assert [compact(conn, limit=200) for _ in range(3)] == [200, 100, 0]
+
+
+@pytest.mark.parametrize("change", ["retention", "endpoint"])
+def test_event_that_was_passed_is_deleted_once_it_may_go(conn: Connection, tenant: UUID, change: str) -> None:
+    make_dead_events(conn, tenant, 250, "40 hours")
+    assert compact(conn) == 0
+    if change == "retention":
+        make_kind(conn, "outbox_dispatch", retention_dlq="35 hours")
+    else:
+        conn.execute("delete from mdm.aa_webhook_endpoint")
+    assert compact(conn) + compact(conn) == 250
