@@ -37,7 +37,8 @@ def test_contract_has_the_foreign_keys_and_labels_of_the_stand_ins(conn, contrac
     stand_ins = conn.execute(
         """select c.relname, array(select k.confrelid::regclass::text from pg_constraint k
              where k.conrelid = c.oid and k.contype = 'f')
-           from pg_class c where c.relkind = 'r' and c.relowner::regrole::text in ('mdm_platform', 'mdm_entity_owner')"""
+           from pg_class c
+           where c.relkind = 'r' and c.relowner::regrole::text in ('mdm_platform', 'mdm_entity_owner')"""
     ).fetchall()
     references = listed(contract, "references")
     assert {name: {each.removeprefix("mdm.") for each in targets} for name, targets in stand_ins} == {
