@@ -84,6 +84,15 @@ def test_optional_index_is_built_only_on_a_small_and_idle_stand_in(fresh_dsn, co
     assert "lacks an index" not in migrate(fresh_dsn).stderr
 
 
+def test_index_on_the_spellings_of_keys_is_recognized_on_a_varchar(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute("alter table mdm.ddm_entity alter entity_key type varchar(200)")
+    again = migrate(fresh_dsn)
+    assert again.returncode == 0
+    assert "lacks an index" not in again.stderr
+    assert value(conn, "select mdm._has_stem_index()")
+
+
 def test_no_later_migration_of_the_kinds_builds_an_index():
     _, *later = sorted((ROOT / "sql" / "kinds" / "migrations").glob("*.sql"))
     on_platform = re.compile(r"create (unique )?index \w+\s+on mdm\.(?!aa_job)")

@@ -60,7 +60,7 @@ as $$
 $$;
 
 comment on function mdm._key_stem(text) is
-  'A key in lower case and Unicode NFC, without white space and final zeros. Needs a database in UTF-8. Private.';
+  'A key in lower case and Unicode NFC, without white space and final zeros. Private.';
 
 create or replace function mdm._has_stem_index()
 returns boolean

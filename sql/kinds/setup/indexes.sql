@@ -14,24 +14,23 @@ begin
         'each chunk of a reindex reads all entities of its tenant and type'),
       -- The body of mdm._key_stem. It comes first, so that no other query mistakes this index for another.
       ('ddm_entity', 'ix_ddm_entity_key_spelling',
-        case when getdatabaseencoding() = 'UTF8' then
-          E'btree (rtrim(regexp_replace(lower(NORMALIZE(entity_key)), ''[\\s\\u0085\\u00a0\\u1680\\u2000-\\u200b'
-          '\\u2028\\u2029\\u202f\\u205f\\u2060\\u3000\\ufeff]''::text, ''''::text, ''g''::text), ''.0''::text), '
-          'tenant_id, entity_type_id)'
-        end,
+        E'btree (rtrim(regexp_replace(lower(NORMALIZE(entity_key)), ''[\\s\\u0085\\u00a0\\u1680\\u2000-\\u200b'
+        '\\u2028\\u2029\\u202f\\u205f\\u2060\\u3000\\ufeff]''::text, ''''::text, ''g''::text), ''.0''::text), '
+        'tenant_id, entity_type_id)',
         'each import with a new key reads all keys of its tenant and type'),
       ('aa_import', 'ix_aa_import_history', 'btree (tenant_id, entity_type_id, status, completed_at)',
         'each chunk of an import reads all earlier imports of its tenant or type')
     ) w (table_name, name, definition, drawback)
     join pg_catalog.pg_class c on c.oid = to_regclass('mdm.' || w.table_name)
     where c.relkind in ('r', 'p')
-      and w.definition is not null
       and not exists (
         select
         from pg_catalog.pg_index i
         where i.indrelid = c.oid
           and i.indisvalid
-          and substring(pg_get_indexdef(i.indexrelid) from ' USING (.*)') = w.definition)
+          -- In an expression, a varchar column is printed with a cast.
+          and regexp_replace(substring(pg_get_indexdef(i.indexrelid) from ' USING (.*)'), '[(]([a-z_]+)[)]::text',
+            E'\\1', 'g') = w.definition)
   loop
     if to_regclass('mdm.' || v_index.name) is null and pg_relation_size(v_index.table_id) <= c_small_bytes then
       begin
