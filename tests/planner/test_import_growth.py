@@ -128,6 +128,20 @@ def test_stored_key_and_small_tenant_need_no_index_on_spellings(make_database):
         assert_flat(small=small[step], large=large[step])
 
 
+def test_index_on_spellings_serves_a_table_with_policies(make_database):
+    """A policy can keep a condition that calls functions from using an index."""
+    platform = Platform(make_database())
+    platform.conn.execute("""
+        alter table mdm.ddm_entity enable row level security;
+        create policy tenant on mdm.ddm_entity using (tenant_id::text = current_setting('app.tenant_id', true));
+        create policy jobs on mdm.ddm_entity to mdm_owner using (true)""")
+    platform.grow(8)
+    platform.feeds()
+    small = platform.feeds()
+    platform.grow(2000)
+    assert_flat(small=small["new key: start"], large=platform.feeds()["new key: start"])
+
+
 def test_changing_an_entity_costs_the_same_for_each_of_its_attributes(make_database):
     """A value that is too large for its page shows each time that it is fetched."""
     conn = make_database()()
