@@ -24,6 +24,7 @@ drop function if exists
   mdm._lock_entities(uuid[]),
   mdm._update_search_vectors(uuid[]),
   mdm._reindex_rows(uuid, uuid, jsonb, int),
+  mdm._reindex_rows(uuid, uuid, mdm.aa_reindex_progress, int),
   mdm._reindex_progress(bigint, uuid, uuid),
   mdm._store_reindex(bigint, uuid, uuid, uuid, int, int);
 -- reindex_progress.sql has copied its rows
