@@ -80,10 +80,16 @@ as $$
   cross join lateral (
     select jsonb_object_agg(v.key, mdm._convert_value(v.value, t.by_key ->> v.key)) as converted
     from jsonb_each(case when jsonb_typeof(r.attributes) = 'object' then r.attributes end) v
-    where jsonb_typeof(v.value) <> t.by_key ->> v.key
-      -- saves the call for nearly all texts: one that starts with a visible character is not blank
-      and not (
-        t.by_key ->> v.key = 'text' and jsonb_typeof(v.value) = 'string' and ascii(v.value #>> '{}') between 33 and 126)
+    -- Saves the call for nearly all values that it would not change.
+    where case jsonb_typeof(v.value)
+      when 'string' then case t.by_key ->> v.key
+        when 'text' then ascii(v.value #>> '{}') not between 33 and 126  -- a visible character: it is not blank
+        else t.by_key ? v.key
+      end
+      when 'null' then false
+      when 'array' then false
+      else jsonb_typeof(v.value) <> t.by_key ->> v.key
+    end
   ) c;
 $$;
 

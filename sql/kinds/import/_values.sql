@@ -65,12 +65,12 @@ stable
 as $$
 declare
   c_number constant text := '^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,3})?$';
-  v_text text := p_value #>> '{}';
+  v_text text;
 begin
   if jsonb_typeof(p_value) in ('null', 'array', 'object') then
     return case when p_data_type = 'json' then mdm._read_json(p_value) else p_value end;
   end if;
-  v_text := mdm._clean_text(v_text);
+  v_text := mdm._clean_text(p_value #>> '{}');
   return case
     when v_text = '' then 'null'
     when p_data_type = 'text' then to_jsonb(p_value #>> '{}')
