@@ -56,7 +56,7 @@ ELSEWHERE = {
     *("job_tenants", "show_job", "stop_jobs", "job_workflow", "_workflow_rows", "_lineage"),
     *("_jobs_in_retry", "_check_retrying", "_check_crashes", "_check_schedules", "oldest_transaction"),
     *("_check_long_waits", "_overdue_jobs", "_flow", "_root_obstacle"),
-    *("_diagnose", "_diagnose_holder", "_overdue_repairs"),
+    *("_diagnose", "_diagnose_holder", "_overdue_repairs", "_recovery_times"),
     # inlined, so their calls are not counted
     *("_unparked_jobs", "_parked_jobs", "_claimed_jobs", "_waiting_jobs", "_keys_of_jobs", "_expiries"),
     *("_item_states", "_ending_of_job", "_queued_suspects", "_throttling_delays", "_joinable_job"),

@@ -277,6 +277,9 @@ LOCK_CASES = {
 INDEX_CASES = {("sync_index", "MJ004"), ("sync_index", "55P03"), ("fail_index", "55P03")}
 # e2e/test_copies.py and admin/test_clear_jobs.py have these.
 COPY_CASES = {("claim_job", "MJ007"), ("check_tenants", "MJ007"), ("clear_jobs", "MJ007")}
+# kinds/reindex/test_set_search_vector_function.py has these.
+VECTOR_CASES = {("set_search_vector_function", "MJ005"), ("set_search_vector_function", "MJ007")}
+VECTOR_CASES |= {("reindex_chunk", "MJ007")}
 # execution/test_renew_tokens.py has this.
 ISOLATION_CASES = {("renew_tokens", "MJ005")}
 
@@ -288,6 +291,7 @@ def test_every_promise_has_a_case(conn):
     promised = {(each["name"], code) for each in rows(conn, query) for code in SQLSTATE.findall(each["comment"] or "")}
     tested = {(function, code) for function, cases in CASES.items() for code in cases}
     tested |= {(function, "55P03") for function in LOCK_CASES} | INDEX_CASES | COPY_CASES | ISOLATION_CASES
+    tested |= VECTOR_CASES
     assert sorted(promised - NOT_PROMISED - tested) == []
 
 

@@ -39,14 +39,14 @@ begin
   join pg_catalog.pg_class c on c.oid = 'mdm.ddm_entity'::regclass
   where p.oid = p_function
     and (r.oid = c.relowner or pg_has_role(r.oid, 'mdm_entity_owner', 'member'))
-    and not pg_has_role(r.oid, mdm._owner(), 'member')
+    and not pg_has_role(r.oid, 'mdm_owner', 'member')
   limit 1;
   if found then
     perform mdm._refuse('MJ007',
-      format('an index login could replace %s, and then act as %s', p_function, mdm._owner()::regrole),
+      format('an index login could replace %s, and then act as mdm_owner', p_function),
       format('%s has the privileges of the function''s owner.', v_role),
-      format('Give the function to a role that no index login is a member of: alter function %s owner to %s;',
-        p_function::regprocedure, mdm._owner()::regrole));
+      format('Give the function to a role that no index login is a member of: alter function %s owner to mdm_owner;',
+        p_function::regprocedure));
   end if;
 end
 $$;
