@@ -1,7 +1,7 @@
 -- Finds out whether row-level security keeps us from rows of the platform's tables. To a query, such a table merely
 -- looks smaller: it has no suppressed address, no binding to a tenant, no attachment to scan.
 
--- The query comes from platform/hidden_rows.sql, because the installer needs it before it may replace any function.
+-- The query comes from setup/obstacles/hidden_rows.sql, because the installer needs it before any function exists.
 do $do$
 begin
   execute format($function$
@@ -52,6 +52,30 @@ $$;
 comment on function mdm._may_hide_bindings() is
   'Returns whether a policy might hide principals, or their bindings to tenants. Private.';
 
+-- A shortcut for the usual case, which is ten times as fast as the whole rule: the table has the policy that the rule
+-- asks for, and no restrictive one applies.
+create or replace function mdm._has_our_policy(p_table regclass)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_role constant oid := quote_ident(current_user)::regrole;
+begin
+  return (
+    select bool_and(p.polpermissive) and bool_or(case
+      when p.polroles = array[c_role] and p.polcmd = '*' and p.polwithcheck is null
+        then pg_get_expr(p.polqual, p.polrelid) = 'true' end)
+    from pg_catalog.pg_policy p
+    where p.polrelid = p_table
+      and exists (select from unnest(p.polroles) r (id) where r.id = 0 or pg_has_role(c_role, r.id, 'usage'))) is true;
+end
+$$;
+
+comment on function mdm._has_our_policy(regclass) is
+  'Returns true if a policy lets the current role do anything in this table, and false if that is unknown. Private.';
+
 -- Changing a policy takes an exclusive lock on the table. So after this lock, the answer holds until the transaction
 -- ends. The function is volatile, so that it sees a change that it has waited for.
 create or replace function mdm._lock_and_check_policies(p_table regclass, p_commands text[])
@@ -60,8 +84,6 @@ language plpgsql
 as $$
 declare
   c_is_table constant boolean := (select c.relkind in ('r', 'p') from pg_catalog.pg_class c where c.oid = p_table);
-  v_problems text;
-  v_remedies text;
   v_plan text;
 begin
   -- A query would lock all of a table's indexes too, and LOCK is not for every kind of relation.
@@ -70,11 +92,11 @@ begin
   if not mdm._may_hide_rows(p_table) then
     return;
   end if;
-  select string_agg(h.o_problem, ', and ' order by h.o_problem), string_agg(h.o_remedy, ' ' order by h.o_problem)
-  into v_problems, v_remedies
-  from mdm._hiding_policies(p_table, current_user, p_commands) h;
-  if v_problems is not null then
-    perform mdm._raise('MJ007', v_problems, null, 'Have the owner of the table run: ' || v_remedies);
+  if not mdm._has_our_policy(p_table) then
+    perform mdm._raise('MJ007', string_agg(h.o_problem, ', and ' order by h.o_problem), null,
+      'Have the owner of the table run: ' || string_agg(h.o_remedy, ' ' order by h.o_problem))
+    from mdm._hiding_policies(p_table, current_user, p_commands) h
+    having count(*) > 0;
   end if;
   -- With one snapshot for the whole transaction, the catalogs do not show a newer policy. It applies all the same.
   if c_is_table and p_commands <> '{insert}' and current_setting('transaction_isolation') <> 'read committed' then

@@ -22,7 +22,25 @@ as $$
     or (mdm._is_stand_in('aa_principal_tenant') and exists (
       select
       from mdm.aa_principal_tenant pt
-      where not exists (select from mdm.aa_principal p where p.id = pt.principal_id)));
+      where not exists (select from mdm.aa_principal p where p.id = pt.principal_id))
+      and not exists (select from mdm._hiding_policies('mdm.aa_principal', current_user, '{select}')))
+  union all
+  -- The tenant policy reads the bindings as whoever queries the table, which is the owner only in our views.
+  select format('%I is bound to tenants, but sees all jobs in the table mdm.aa_job, because %s', r.rolname,
+      min(h.o_problem)),
+    'Revoke its privileges on the table mdm.aa_job, and grant it mdm_monitor instead.'
+  from pg_roles r
+  cross join unnest('{mdm.aa_principal, mdm.aa_principal_tenant}'::regclass[]) t (id)
+  cross join lateral mdm._hiding_policies(t.id, r.rolname, '{select}') h
+  where r.rolcanlogin
+    and has_any_column_privilege(r.oid, 'mdm.aa_job', 'select')
+    and exists (
+      select
+      from mdm.aa_principal p
+      join mdm.aa_principal_tenant pt on pt.principal_id = p.id
+      where p.role_name = r.rolname
+        or (p.name = 'unknown' and not exists (select from mdm.aa_principal o where o.role_name = r.rolname)))
+  group by r.rolname;
 $$;
 
 comment on function mdm.isolation_problems() is

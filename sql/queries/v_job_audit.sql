@@ -20,8 +20,11 @@ left join mdm.aa_principal p on p.id = a.actor_principal_id
 where a.action::text in ('job_enqueued', 'job_done', 'job_dlq', 'job_replay', 'job_discard', 'job_stop',
     'job_kind_changed', 'job_schedule_changed')
   and mdm.require_isolation()
-  and mdm.require_visible_rows('{aa_audit_log}')
-  and (bound.tenant_ids is null or a.tenant_id = any (bound.tenant_ids));
+  and (bound.tenant_ids is null or a.tenant_id = any (bound.tenant_ids))
+union all
+-- In a branch of its own, because the planner drops all conditions on a table that has no policy for us.
+select (null::mdm.aa_audit_log).occurred_at, null, null, null, null, null, null, null, null
+where not mdm.require_visible_rows('{aa_audit_log}');
 
 comment on view mdm.v_job_audit is
   'The audit log''s entries about jobs, signals, kinds and schedules, including those of deleted jobs. A login that '

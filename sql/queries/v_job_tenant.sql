@@ -10,8 +10,11 @@ with bound as materialized (
 select t.id::uuid as tenant_id, t.name::text as tenant_name
 from mdm.aa_tenant t
 where mdm.require_isolation()
-  and mdm.require_visible_rows('{aa_tenant}')
-  and (not exists (select from bound) or t.id in (select b.tenant_id from bound b));
+  and (not exists (select from bound) or t.id in (select b.tenant_id from bound b))
+union all
+-- In a branch of its own, because the planner drops all conditions on a table that has no policy for us.
+select null, null
+where not mdm.require_visible_rows('{aa_tenant}');
 
 comment on view mdm.v_job_tenant is
   'The tenants, including those without jobs. A login that is bound to tenants sees only those.';

@@ -18,6 +18,8 @@
 \ir obstacles/columns.sql
 \ir obstacles/tables.sql
 \ir obstacles/privileges.sql
+\ir obstacles/hidden_rows.sql
+\ir obstacles/policies.sql
 \ir obstacles/principal.sql
 \ir obstacles/report.sql
 \ir obstacles/stand_ins.sql

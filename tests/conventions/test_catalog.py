@@ -50,13 +50,13 @@ RULES: dict[str, LiteralString] = {
         where f.pronamespace = 'mdm'::regnamespace and a.grantee = 0
           and f.proname not in ('job_schema_version', 'require_isolation', 'require_visible_rows')""",
     # These grant nothing: _redact is pure and a view calls it with the privileges of its reader; the others are
-    # called by schedule_cleanup or import_attributes, which are invokers, with the privileges of their caller.
+    # called by schedule_cleanup, which is an invoker, with the privileges of its caller.
     "private functions are granted to nobody": """
         select f.oid::regprocedure::text
         from pg_proc f
         cross join lateral aclexplode(coalesce(f.proacl, acldefault('f', f.proowner))) a
         where f.pronamespace = 'mdm'::regnamespace and f.proname ~ '^_'
-          and f.proname not in ('_redact', '_raise', '_check_cron', '_cron_entries', '_conversion_of')
+          and f.proname not in ('_redact', '_raise', '_check_cron', '_cron_entries')
           and a.grantee not in (f.proowner, 'mdm_owner'::regrole, 'mdm_platform'::regrole)""",
     "no role but the owners may write a table": """
         select format('%s to %s: %s', c.relname, a.grantee::regrole, a.privilege_type)

@@ -1,12 +1,17 @@
 -- What a file reader needs to match columns. A platform's own table need not have the column name.
+-- It runs as the owner, so that the reader gets the attributes that the job will apply, whatever the caller's policies.
 -- Released readers know only the label number, and would misread 1.234 in a column with any other.
 create or replace function mdm.import_attributes(p_type_key text)
 returns table (entity_type_id uuid, attribute_key text, name text, data_type text, required boolean)
 language sql
 stable
 parallel safe
+security definer
 set search_path = pg_catalog, pg_temp
 as $$
+  select mdm.require_isolation();
+  select mdm.require_visible_rows('{ddm_entity_type, ddm_entity_type_attribute}');
+
   select t.id, a.attribute_key, to_jsonb(a) ->> 'name',
     case mdm._conversion_of(a.data_type::text)
       when 'integer' then 'number'
@@ -23,4 +28,4 @@ $$;
 comment on function mdm.import_attributes(text) is
   'Lists the attributes of an entity type. Returns no row for an unknown type, and one with only the id for a '
   'type without attributes. data_type says how to read a value: text, number, boolean, date, timestamp or json. Any '
-  'other is a label that imports do not know. Uses the caller''s table privileges.';
+  'other is a label that imports do not know.';

@@ -29,8 +29,6 @@ grant execute on function
   mdm.import_targets()
 to mdm_producer, mdm_platform;
 grant execute on function mdm.list_imports(uuid, uuid, int) to mdm_monitor, mdm_admin;
--- import_attributes calls this pure function as its caller, and upload endpoints cannot have been granted it.
-grant execute on function mdm._conversion_of(text) to mdm_producer, mdm_platform;
 grant execute on function
   mdm.import_blocker(bigint, bigint),
   mdm.import_chunk(bigint, bigint, int, text),

@@ -28,6 +28,7 @@ from jobrunner.errors import JobrunnerError, SchemaError
 from jobrunner.formatting import duration
 from jobrunner.launcher import reworded
 from jobrunner.schema.objects import LOST_REMEDY, lost_relations, missing_objects, routine_names
+from jobrunner.schema.policies import find_hidden_rows
 
 OK, SKIPPED, WARN, FAIL = "ok", "skipped", "warn", "fail"
 OLDEST_SERVER: Final = 150000
@@ -245,6 +246,12 @@ def isolation(session: Session) -> Iterator[Finding]:
         yield Finding("isolation", FAIL, found, remedy)
 
 
+def policies(session: Session) -> Iterator[Finding]:
+    """Check that row-level security hides no rows of the platform's tables from the functions."""
+    for found, statement in find_hidden_rows(session.connection()):
+        yield Finding("policies", FAIL, found, f"have the owner of the table run: {statement}")
+
+
 # -- maintenance
 
 
@@ -386,6 +393,7 @@ CHECKS: Final[dict[str, Callable[[Session], Iterator[Finding]]]] = {
     "roles": roles,
     "grants": grants,
     "isolation": isolation,
+    "policies": policies,
     "upkeep": upkeep,
     "early recovery": early_recovery,
     "pg_cron": cron,

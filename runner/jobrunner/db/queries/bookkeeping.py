@@ -40,6 +40,11 @@ def installs_kinds(conn: Connection) -> bool:
     return bool(scalar(conn, "select current_setting('mdm.with_kinds')::boolean"))
 
 
+def obstacles(conn: Connection) -> list[dict[str, Any]]:
+    """Return what the checks in sql/setup/obstacles have found."""
+    return list(scalar(conn, "select current_setting('mdm.obstacles')::jsonb"))
+
+
 def job_schema_revision(conn: Connection, *, assumed: int) -> int | None:
     """Return the revision of the installed schema: None before 0.2.0, and `assumed` if the login may not ask."""
     may_call = scalar(conn, "select has_function_privilege(to_regprocedure('mdm.job_schema_revision()'), 'execute')")

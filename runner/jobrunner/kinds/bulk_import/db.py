@@ -102,6 +102,14 @@ def find_type(conn: psycopg.Connection[Any], type_key: str) -> tuple[UUID, list[
     return (rows[0][0], [Attribute(*row[1:]) for row in rows if row[1] is not None]) if rows else None
 
 
+def _can_copy_rows(conn: psycopg.Connection[Any]) -> bool:
+    """COPY refuses a view, and a table whose policies apply to the login."""
+    query = """select c.relkind <> 'v' and not pg_catalog.row_security_active(c.oid)
+               from pg_catalog.pg_class c where c.oid = 'mdm.aa_import_row'::regclass"""
+    [(can_copy,)] = conn.cursor(row_factory=tuple_row).execute(query)
+    return bool(can_copy)
+
+
 def stage_rows(
     conn: psycopg.Connection[Any],
     tenant_id: UUID,
@@ -113,6 +121,10 @@ def stage_rows(
     cursor = conn.cursor(row_factory=tuple_row)
     [(import_id,)] = cursor.execute("select mdm.create_import(%s, %s, %s)", (tenant_id, type_id, name))
     prefix = (str(import_id),)
+    if not _can_copy_rows(conn):
+        insert = "insert into mdm.aa_import_row (import_id, row_no, entity_key, attributes) values (%s, %s, %s, %s)"
+        cursor.executemany(insert, (prefix + row for row in rows))
+        return cast(UUID, import_id)
     with cursor.copy("copy mdm.aa_import_row (import_id, row_no, entity_key, attributes) from stdin") as copy:
         for row in rows:
             copy.write_row(prefix + row)

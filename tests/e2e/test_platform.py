@@ -1,0 +1,294 @@
+"""The guide for an existing platform, block by block, on a platform that belongs to another role."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+
+import psycopg
+import pytest
+from psycopg import sql
+
+from devkit.demo.clamd import MARKER
+from devkit.demo.hooks import SECRET, Hooks, answer, hooks
+from devkit.demo.postbox import Postbox, postbox
+from doclogins import INSTALLER, as_login
+from docpages import Session, blocks
+from factories.attachments import running_clamd
+from factories.jobs import Connection, rows, value, violations
+from jobrunner import schema
+from jobrunner.errors import SchemaError
+from jobrunner.kinds import HANDLERS
+from runnerkit import TESTS, run
+from servers.cluster import ROOT, PgServer, running_server
+
+GUIDE = blocks(ROOT / "docs/built-in-jobs/platform-tables.md")
+[*SETUP, BEFORE_UNINSTALLING] = GUIDE
+FILES = TESTS / "hostplatform"
+LOGINS = f"""
+    create role {INSTALLER} login createrole;
+    create role platform login;
+    create role platform_app login;
+    alter database mdm owner to {INSTALLER};
+    create schema mdm authorization platform"""
+OUR_LOGINS = """
+    create role runner login in role mdm_worker;
+    create role indexer login in role mdm_indexer;
+    create role ops login in role mdm_admin, mdm_monitor;
+    create role clerk login in role mdm_monitor;
+    update mdm.aa_principal set role_name = 'clerk' where name = 'clerk';
+    grant mdm_producer to platform_app;
+    grant execute on function mdm.import_attributes, mdm.create_import, mdm.check_import, mdm.submit_import,
+      mdm.import_progress, mdm.import_rejects to platform_app"""
+NORD = "md5('Nord')::uuid"
+# What the platform owns, by OID, so that a renamed object is still the same.
+OBJECTS = """
+    select 'relation', oid from pg_class where relowner::regrole::text ~ '^platform'
+    union all select 'function', oid from pg_proc where proowner = 'platform'::regrole
+    union all select 'label', oid from pg_enum
+      where enumtypid in (select oid from pg_type where typowner = 'platform'::regrole)
+    union all select 'policy', oid from pg_policy where polname !~ '^aa_job'
+    union all select 'trigger', oid from pg_trigger where tgfoid in (
+      select oid from pg_proc where proowner = 'platform'::regrole)"""
+TABLES = """select oid, relnamespace::regnamespace::text, relname from pg_class
+    where relkind = 'r' and relowner::regrole::text ~ '^platform'"""
+
+
+@dataclass
+class Platform:
+    """The database, with the servers that its jobs talk to. It also stands in for the logins of a page."""
+
+    server: PgServer
+    conn: Connection
+    box: Postbox
+    consumer: Hooks
+    environ: dict[str, str]
+    kept: set[tuple[str, int]]
+
+    @property
+    def uri(self):
+        return self.server.dsn("mdm")
+
+    def name(self, roles):
+        return self.server.user if roles == ("superuser",) else roles[0]
+
+    def create_grantees(self, statements):
+        """The platform has all that the guide names."""
+
+    def dsn(self, login):
+        return as_login(self.uri, login)
+
+    def app_dsn(self):
+        return f"{self.dsn('platform_app')}?options=-capp.tenant_id%3D{value(self.conn, f'select {NORD}')}"
+
+    def execute(self, dsn, *statements):
+        with psycopg.connect(dsn, autocommit=True) as conn:
+            for statement in statements:
+                conn.execute(statement.encode())
+
+    def drain(self, *kinds):
+        code, _, log = run(self.dsn("runner"), "--kinds", ",".join(kinds or HANDLERS), "--drain", **self.environ)
+        assert code == 0, log
+        return log
+
+    def column(self, query):
+        return [each for (each,) in self.conn.execute(query)]
+
+    def contents(self):
+        select = sql.SQL("select to_jsonb(t)::text from {} t order by 1")
+        return {oid: self.column(select.format(sql.Identifier(*name))) for oid, *name in self.conn.execute(TABLES)}
+
+
+def remove_obstacles(platform):
+    """Run the SQL of the report as the owners of the objects."""
+    with pytest.raises(SchemaError) as raised:
+        schema.check(platform.dsn(INSTALLER))
+    for statement in re.findall(r"^  (\w.*;)$", str(raised.value), re.MULTILINE):
+        platform.execute(platform.dsn(INSTALLER if statement.startswith("create role") else "platform"), statement)
+
+
+def follow(platform, folder, steps):
+    with closing(Session(platform, platform.server.server.bin, folder)) as session:
+        for block in steps:
+            session.run(block)
+            if "migrate --check" in block.text:
+                remove_obstacles(platform)
+
+
+@pytest.fixture
+def platform(tmp_path_factory):
+    """The platform after the guide's last step before the runners."""
+    folder = tmp_path_factory.mktemp("platform")
+    (folder / "good").write_bytes(b"good")
+    (folder / "bad").write_bytes(MARKER)
+    with ExitStack() as stack:
+        clamd = stack.enter_context(running_clamd())
+        running = stack.enter_context(running_server())
+        server = PgServer(running, str(running.socket_dir), running.port, running.superuser)
+        conn = stack.enter_context(psycopg.connect(server.dsn("mdm"), autocommit=True))
+        box, port = stack.enter_context(postbox())
+        environ = {
+            "JOBRUNNER_SMTP_HOST": "127.0.0.1",
+            "JOBRUNNER_SMTP_PORT": str(port),
+            "JOBRUNNER_SMTP_FROM": "mdm@example.org",
+            "JOBRUNNER_SMTP_TLS": "none",
+            "JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.0/8",
+            "JOBRUNNER_CLAMD": str(clamd),
+            "JOBRUNNER_STORAGE_DIR": str(folder),
+            "JOBRUNNER_DDL_DSN": as_login(server.dsn("mdm"), "indexer"),
+        }
+        platform = Platform(server, conn, box, stack.enter_context(hooks()), environ, set())
+        conn.execute(LOGINS)
+        platform.execute(
+            platform.dsn("platform"),
+            *((FILES / name).read_text(encoding="utf-8") for name in ("schema.sql", "rows.sql")),
+            f"""insert into aa_webhook_endpoint (tenant_id, url, secret)
+                values ({NORD}, '{platform.consumer.url()}', '{SECRET}')""",
+        )
+        platform.kept = set(conn.execute(OBJECTS))
+        follow(platform, folder, SETUP)
+        conn.execute(OUR_LOGINS)
+        yield platform
+
+
+def subjects(platform):
+    return sorted(mail["subject"] for mail in platform.box.mails)
+
+
+def unfinished(platform):
+    return rows(platform.conn, "select job_kind, status, last_error from mdm.aa_job where status <> 'done' order by id")
+
+
+def old_jobs_run_once_more_and_dead_ones_can_be_replayed(platform, folder):
+    assert platform.column("select status::text from mdm.platform_aa_job where moved_to is null") == ["done"]
+    with psycopg.connect(platform.dsn("clerk")) as clerk:
+        assert rows(clerk, "select job_kind from mdm.v_job") == [{"job_kind": "reindex"}]
+    platform.drain()
+    assert subjects(platform) == ["was pending", "was running"]
+    assert platform.column("select last_error from mdm.v_job_dlq") == ["mailbox full"]
+    assert violations(platform.conn) == {}
+    dead = platform.column("select moved_to from mdm.platform_aa_job where status in ('dlq', 'failed')")
+    platform.execute(platform.dsn("ops"), *(f"select mdm.replay_job({job_id})" for job_id in dead))
+    follow(platform, folder, [block for block in SETUP if "v_old" in block.text])  # moves nothing twice
+    platform.drain("email_send")
+    assert subjects(platform) == ["was dlq", "was failed", "was pending", "was running"]
+
+
+def all_kinds_have_their_effect(platform, folder):
+    (folder / "cities.csv").write_text("entity_key,name,population,area\nham,Hamburg,1900000,755.22\nkie,Kiel,,\n")
+    arguments = ("import", str(folder / "cities.csv"), "--tenant", "Nord", "--type", "city", "--no-wait")
+    code, _, log = run(platform.app_dsn(), *arguments)
+    assert code == 0, log
+    platform.execute(
+        platform.app_dsn(),
+        f"select mdm.send_email({NORD}, '{{blocked@example.org, bob@example.org}}', 'new', 'Hallo')",
+        f"select mdm.request_reindex({NORD})",
+        "select mdm.enqueue_job('cleanup_jobs')",
+        f"insert into mdm.platform_outbox_event (tenant_id, event_type) values ({NORD}, 'new')",
+        f"""insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes)
+            values ({NORD}, 'good', 4), ({NORD}, 'bad', {len(MARKER)})""",
+        "update mdm.ddm_entity_type_attribute set sortable = true where attribute_key = 'population'",
+        "update mdm.ddm_entity_type set is_external_source_target = true",
+    )
+    platform.drain()
+    assert unfinished(platform) == []
+    column = platform.column
+    assert set(column("select job_kind from mdm.aa_job")) == set(HANDLERS)
+    assert set(platform.box.addressees) == {"ada@example.org", "bob@example.org"}
+    assert sorted(each.body["type"] for each in platform.consumer.received) == ["new", "was pending"]
+    assert dict(platform.conn.execute("select event_type, status::text from mdm.platform_outbox_event").fetchall()) == {
+        **{f"was {status}": status for status in ("dispatched", "failed", "skipped")},
+        **dict.fromkeys(["new", "was pending"], "dispatched"),
+    }
+    assert column("select virus_scan_status::text from mdm.ddm_attachment order by storage_key") == ["infected", "clean"]
+    imported = [{"name": "Hamburg", "population": 1900000, "area": 755.22}]
+    assert column("select attributes from mdm.ddm_entity where entity_key = 'ham'") == imported
+    assert column("select count(*) from mdm.ddm_entity_version") == [3]
+    german = "select entity_key from mdm.ddm_entity where search_vector @@ to_tsquery('german', 'Haus')"
+    assert column(german) == ["ber"]
+    assert column("select index_status::text from mdm.ddm_entity_type_attribute where sortable") == ["active"]
+    assert column("select gin_index_status::text from mdm.ddm_entity_type") == ["active"]
+    actions = set(column("select action::text from mdm.audit_trail"))
+    assert {"job_done", "email_sent", "email_suppressed", "attachment_scanned"} <= actions
+    assert violations(platform.conn) == {}
+    code, out, _ = run(platform.dsn("ops"), "doctor", "--json")
+    assert code == 0, [each for each in json.loads(out) if each["state"] == "fail"]
+
+
+def dead_delivery_marks_the_platforms_event_as_failed(platform):
+    platform.consumer.answers["/ok"] = answer(400)
+    event = f"insert into mdm.platform_outbox_event (tenant_id, event_type) values ({NORD}, 'refused')"
+    platform.execute(platform.app_dsn(), event)
+    platform.drain("outbox_dispatch")
+    status = "select status::text from mdm.platform_outbox_event where event_type = 'refused'"
+    assert platform.column(status) == ["failed"]
+    del platform.consumer.answers["/ok"]
+    [endpoint] = platform.column("select id from mdm.aa_webhook_endpoint")
+    platform.execute(platform.dsn("ops"), f"select mdm.replay_deliveries('{endpoint}')")
+    platform.drain("outbox_dispatch")
+    assert platform.column(status) == ["dispatched"]
+
+
+def jobs_wait_for_a_policy_that_was_dropped(platform):
+    tables = {
+        "email_send": "aa_email_log",
+        "bulk_import": "ddm_entity",
+        "reindex": "ddm_entity",
+        "outbox_dispatch": "aa_webhook_endpoint",
+        "virus_scan": "ddm_attachment",
+    }
+    platform.execute(
+        platform.app_dsn(),
+        f"select mdm.send_email({NORD}, '{{bob@example.org}}', 'late', 'Hallo')",
+        f"select mdm.request_reindex({NORD})",
+        f"insert into mdm.platform_outbox_event (tenant_id, event_type) values ({NORD}, 'late')",
+        "update mdm.ddm_attachment set virus_scan_status = 'pending' where storage_key = 'bad'",
+        "update mdm.aa_import set status = 'pending'",
+    )
+    owner = platform.dsn("platform")
+    platform.execute(owner, *(f"drop policy mdm_jobs on mdm.{table}" for table in set(tables.values())))
+    platform.drain()
+    failed = unfinished(platform)
+    assert {(each["job_kind"], each["status"]) for each in failed} == {(kind, "pending") for kind in tables}
+    policies = set()
+    for each in failed:
+        policy = f"create policy mdm_jobs on mdm.{tables[each['job_kind']]} to mdm_owner using (true);"
+        assert policy in each["last_error"]
+        policies.add(policy)
+    platform.execute(owner, *policies)
+    platform.execute(platform.dsn("ops"), """select mdm.retry_jobs('{"all": true}')""")
+    platform.drain()
+    assert unfinished(platform) == []
+    assert "late" in subjects(platform)
+    assert platform.column("select virus_scan_status::text from mdm.ddm_attachment where storage_key = 'bad'") == [
+        "infected"
+    ]
+
+
+def test_guide_leads_to_a_working_system_and_nothing_of_the_platform_is_lost(platform, tmp_path):
+    old_jobs_run_once_more_and_dead_ones_can_be_replayed(platform, tmp_path)
+    all_kinds_have_their_effect(platform, tmp_path)
+    dead_delivery_marks_the_platforms_event_as_failed(platform)
+
+    objects, contents = set(platform.conn.execute(OBJECTS)), platform.contents()
+    assert platform.kept <= objects
+    platform.execute(platform.dsn(INSTALLER), schema.plain_sql())
+    schema.migrate(platform.dsn(INSTALLER))
+    assert set(platform.conn.execute(OBJECTS)) == objects
+    assert platform.contents() == contents
+    jobs_wait_for_a_policy_that_was_dropped(platform)
+
+    objects, contents = set(platform.conn.execute(OBJECTS)), platform.contents()
+    follow(platform, tmp_path, [BEFORE_UNINSTALLING])
+    code, _, log = run(platform.dsn(INSTALLER), "uninstall", "--yes")
+    assert code == 0, log
+    assert platform.column("select to_regclass('mdm.aa_job')") == [None]
+    assert set(platform.conn.execute(OBJECTS)) == objects
+    assert platform.contents() == contents
+    platform.execute(
+        platform.app_dsn(),
+        f"insert into mdm.platform_outbox_event (tenant_id, event_type) values ({NORD}, 'afterwards')",
+        "update mdm.ddm_entity set attributes = attributes",
+    )
