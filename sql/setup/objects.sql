@@ -293,6 +293,7 @@ set mdm.objects_of_engine = '
   routine _gone_after 0;
   routine _gone_runners 0;
   routine _has_audit_index_by_job 0;
+  routine _has_our_policy 1 regclass;
   routine _has_overtaken 3 aa_job aa_job_cool_down timestamptz;
   routine _has_own_room 1 text;
   routine _has_runner 1 aa_job_schedule;
