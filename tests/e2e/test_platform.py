@@ -177,8 +177,8 @@ def old_jobs_run_once_more_and_dead_ones_can_be_replayed(platform, folder):
 
 
 def all_kinds_have_their_effect(platform, folder):
-    (folder / "cities.csv").write_text("entity_key,name,population,area\nham,Hamburg,1900000,755.22\nkie,Kiel,,\n")
-    arguments = ("import", str(folder / "cities.csv"), "--tenant", "Nord", "--type", "city")
+    (folder / "cities.csv").write_text("code,name,population,area\nham,Hamburg,1900000,755.22\nkie,Kiel,,\n")
+    arguments = ("import", str(folder / "cities.csv"), "--tenant", "Nord", "--type", "city", "--key", "code")
     code, _, log = run(platform.app_dsn(), *arguments)
     assert code == 0, log
     platform.execute(
