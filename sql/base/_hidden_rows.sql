@@ -52,7 +52,7 @@ $$;
 comment on function mdm._may_hide_bindings() is
   'Returns whether a policy might hide principals, or their bindings to tenants. Private.';
 
--- A shortcut for the usual case, which is ten times as fast as the whole rule: the table has the policy that the rule
+-- A shortcut for the usual case, which is much faster than the whole rule: the table has the policy that the rule
 -- asks for, and no restrictive one applies.
 create or replace function mdm._has_our_policy(p_table regclass)
 returns boolean
@@ -84,6 +84,8 @@ language plpgsql
 as $$
 declare
   c_is_table constant boolean := (select c.relkind in ('r', 'p') from pg_catalog.pg_class c where c.oid = p_table);
+  v_problems text;
+  v_remedies text;
   v_plan text;
 begin
   -- A query would lock all of a table's indexes too, and LOCK is not for every kind of relation.
@@ -93,10 +95,14 @@ begin
     return;
   end if;
   if not mdm._has_our_policy(p_table) then
-    perform mdm._raise('MJ007', string_agg(h.o_problem, ', and ' order by h.o_problem), null,
-      'Have the owner of the table run: ' || string_agg(h.o_remedy, ' ' order by h.o_problem))
-    from mdm._hiding_policies(p_table, current_user, p_commands) h
-    having count(*) > 0;
+    select string_agg(h.o_problem, ', and ' order by h.o_problem), string_agg(h.o_remedy, ' ' order by h.o_problem)
+    into v_problems, v_remedies
+    from mdm._hiding_policies(p_table, current_user, p_commands) h;
+  end if;
+  if v_problems is not null then
+    -- The message has the remedy too, because a runner's log and the warnings of maintenance show no hint.
+    perform mdm._raise('MJ007', format('%s (needs: %s)', v_problems, v_remedies), null,
+      'Have the owner of the table run: ' || v_remedies);
   end if;
   -- With one snapshot for the whole transaction, the catalogs do not show a newer policy. It applies all the same.
   if c_is_table and p_commands <> '{insert}' and current_setting('transaction_isolation') <> 'read committed' then

@@ -57,7 +57,10 @@ def cases(world):
     return found
 
 
+T={}
 def outcomes(world, at, calls):
+    import time; a=time.time(); r=list(_o(world,at,calls)); k=calls[0].split('(')[0]; T[k]=T.get(k,0)+time.time()-a; open('/tmp/pol_T','w').write(str((sum(T.values()),sorted((round(v,1),k) for k,v in T.items())[-25:]))); return r
+def _o(world, at, calls):
     for call, lines in zip(calls, observe(world, None, at, calls, False), strict=False):
         yield call, [line for line in lines if not GROWS.search(line)]
 
