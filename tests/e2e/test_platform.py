@@ -202,7 +202,10 @@ def all_kinds_have_their_effect(platform, folder):
         **{f"was {status}": status for status in ("dispatched", "failed", "skipped")},
         **dict.fromkeys(["new", "was pending"], "dispatched"),
     }
-    assert column("select virus_scan_status::text from mdm.ddm_attachment order by storage_key") == ["infected", "clean"]
+    assert column("select virus_scan_status::text from mdm.ddm_attachment order by storage_key") == [
+        "infected",
+        "clean",
+    ]
     imported = [{"name": "Hamburg", "population": 1900000, "area": 755.22}]
     assert column("select attributes from mdm.ddm_entity where entity_key = 'ham'") == imported
     assert column("select count(*) from mdm.ddm_entity_version") == [3]

@@ -57,10 +57,7 @@ def cases(world):
     return found
 
 
-T={}
 def outcomes(world, at, calls):
-    import time; a=time.time(); r=list(_o(world,at,calls)); k=calls[0].split('(')[0]; T[k]=T.get(k,0)+time.time()-a; open('/tmp/pol_T','w').write(str((sum(T.values()),sorted((round(v,1),k) for k,v in T.items())[-25:]))); return r
-def _o(world, at, calls):
     for call, lines in zip(calls, observe(world, None, at, calls, False), strict=False):
         yield call, [line for line in lines if not GROWS.search(line)]
 
@@ -88,7 +85,8 @@ def unnoticed(world, cases, table, policies):
     return {
         (table, name): [call, *(line[:300] for line in lines[:2])]
         for name, call, lines in differences(world, cases, policies)
-        if not any(cause in line or "warning_broken_check" in line for line in lines) and name not in LABELS_ONLY.get(table, ())
+        if not any(cause in line or "warning_broken_check" in line for line in lines)
+        and name not in LABELS_ONLY.get(table, ())
     }
 
 

@@ -174,5 +174,7 @@ def test_bindings_behind_an_invoker_view_are_refused_because_each_login_would_se
             create policy mdm_jobs on mdm.binding to mdm_owner using (true);
             create view mdm.aa_principal_tenant with (security_invoker) as table mdm.binding;
             grant select on mdm.aa_principal_tenant to mdm_owner""")
-        with refused("MJ007", match="the view mdm.aa_principal_tenant lets row-level security hide rows of mdm.binding"):
+        with refused(
+            "MJ007", match="the view mdm.aa_principal_tenant lets row-level security hide rows of mdm.binding"
+        ):
             value(conn, "select mdm.require_isolation()")
