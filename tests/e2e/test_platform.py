@@ -10,6 +10,7 @@ from dataclasses import dataclass
 import psycopg
 import pytest
 from psycopg import sql
+from psycopg.conninfo import make_conninfo
 
 from devkit.demo.clamd import MARKER
 from devkit.demo.hooks import SECRET, Hooks, answer, hooks
@@ -81,7 +82,8 @@ class Platform:
         return as_login(self.uri, login)
 
     def app_dsn(self):
-        return f"{self.dsn('platform_app')}?options=-capp.tenant_id%3D{value(self.conn, f'select {NORD}')}"
+        tenant_id = value(self.conn, f"select {NORD}")
+        return make_conninfo(self.dsn("platform_app"), options=f"-c app.tenant_id={tenant_id}")
 
     def execute(self, dsn, *statements):
         with psycopg.connect(dsn, autocommit=True) as conn:
@@ -225,6 +227,10 @@ def dead_delivery_marks_the_platforms_event_as_failed(platform):
     event = f"insert into mdm.platform_outbox_event (tenant_id, event_type) values ({NORD}, 'refused')"
     platform.execute(platform.app_dsn(), event)
     platform.drain("outbox_dispatch")
+    platform.conn.execute("""
+        update mdm.aa_webhook_delivery set attempts = 1000, available_at = now() where status = 'failed';
+        select mdm.enqueue_job('outbox_dispatch')""")  # days later, at its last attempt
+    platform.drain("outbox_dispatch")
     status = "select status::text from mdm.platform_outbox_event where event_type = 'refused'"
     assert platform.column(status) == ["failed"]
     del platform.consumer.answers["/ok"]
@@ -253,7 +259,7 @@ def jobs_wait_for_a_policy_that_was_dropped(platform):
     owner = platform.dsn("platform")
     platform.execute(owner, *(f"drop policy mdm_jobs on mdm.{table}" for table in set(tables.values())))
     platform.drain()
-    failed = unfinished(platform)
+    failed = [each for each in unfinished(platform) if each["last_error"]]  # a dispatch may be waiting for its time
     assert {(each["job_kind"], each["status"]) for each in failed} == {(kind, "pending") for kind in tables}
     policies = set()
     for each in failed:

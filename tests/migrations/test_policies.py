@@ -10,6 +10,7 @@ from incli import run
 from installed import bind_to_tenant, try_install
 from jobrunner import schema
 from jobrunner.errors import SchemaError
+from releases.versions import RELEASED, printed_by
 
 SUPPRESSIONS = """
     create schema mdm;
@@ -43,17 +44,18 @@ def test_first_installation_is_refused_until_the_policy_exists(pg_server, empty_
     schema.migrate(empty_dsn)
 
 
-def test_upgrade_warns_of_a_table_of_the_kinds_and_refuses_one_of_the_engine(fresh_dsn, connect, caplog):
-    conn = connect(dsn=fresh_dsn)
+def test_upgrade_warns_of_a_table_of_the_kinds_and_refuses_one_of_the_engine(empty_dsn, connect, caplog):
+    conn = connect(dsn=empty_dsn)
+    conn.execute(printed_by(RELEASED[-1]).encode())
     conn.execute("alter table mdm.ddm_attachment enable row level security")
-    schema.migrate(fresh_dsn)
+    schema.migrate(empty_dsn)
     assert POLICY.format("ddm_attachment") in caplog.text
     conn.execute(f"""
         alter table mdm.aa_audit_log enable row level security; {POLICY.format("aa_audit_log")}
         create policy narrow on mdm.aa_audit_log as restrictive for insert with check (tenant_id is not null);
         create policy append_only on mdm.aa_audit_log as restrictive for delete using (false)""")
     with pytest.raises(SchemaError, match=r"(?s)has 1 obstacle.*Run: alter policy narrow on mdm\.aa_audit_log to <"):
-        schema.migrate(fresh_dsn)
+        schema.migrate(empty_dsn)
 
 
 def test_doctor_names_every_hidden_table_and_a_bound_login_that_reads_the_jobs_directly(fresh_dsn, connect):

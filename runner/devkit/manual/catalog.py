@@ -11,7 +11,7 @@ import psycopg
 Connection = psycopg.Connection[Any]
 
 SQLSTATE: Final = re.compile(r"'(MJ00[1-9])'")
-CAUGHT: Final = re.compile(r"when sqlstate '(MJ00[1-9])'")
+CAUGHT: Final = re.compile(r"(?:when|or) sqlstate '(MJ00[1-9])'")
 CALL: Final = re.compile(r"\bmdm\.(\w+)\s*\(")
 MENTIONED: Final = re.compile(r"\bMJ00[1-9]\b")
 NOT_CODE: Final = re.compile(r"--[^\n]*|'[^']*'")

@@ -93,7 +93,9 @@ KINDS: Final = {
         "enqueue_bulk_import import_blocker import_chunk fail_import settle_imports"
     ),
     "Virus scans": "enqueue_virus_scan attachment_to_scan record_scan fail_scan settle_scans",
-    "Search vectors": "request_reindex set_search_vector_function reindex_chunk reindex_step forget_progress",
+    "Search vectors": (
+        "request_reindex set_search_vector_function reindex_chunk reindex_step forget_progress searchable_keys"
+    ),
     "Indexes": (
         "enqueue_index_sync enqueue_gin_backfill lock_index_builds sync_index wants_index fail_index "
         "settle_index_status"

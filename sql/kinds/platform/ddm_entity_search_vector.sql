@@ -6,6 +6,10 @@ returns trigger
 language plpgsql
 as $$
 begin
+  if row_security_active('mdm.ddm_entity_type_attribute'::regclass) then
+    new.search_vector := mdm._search_vector(new, mdm.searchable_keys(new.entity_type_id));
+    return new;
+  end if;
   new.search_vector := mdm._search_vector(new, array(
     select a.attribute_key
     from mdm.ddm_entity_type_attribute a

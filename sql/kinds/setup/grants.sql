@@ -103,6 +103,7 @@ begin
     where p.oid = 'mdm._entity_search_vector(jsonb, text[])'::regprocedure
   loop
     execute format('grant execute on function mdm._search_vector(mdm.ddm_entity, text[]) to %s', v_writer);
+    execute format('grant execute on function mdm.searchable_keys(uuid) to %s', v_writer);
   end loop;
 end
 $$;

@@ -196,6 +196,7 @@ set mdm.objects_of_kinds = '
   routine reindex_step 1 aa_job;
   routine replay_deliveries 1 uuid int8 int4 text uuid;
   routine request_reindex 1 uuid text uuid;
+  routine searchable_keys 1 uuid;
   routine send_email 3 uuid _text text text text text text text timestamptz jsonb uuid;
   routine set_search_vector_function 1 regproc;
   routine settle_emails 0 _int8;

@@ -101,6 +101,7 @@
 \ir ../reindex/reindex_chunk.sql
 \ir ../reindex/reindex_step.sql
 \ir ../reindex/request_reindex.sql
+\ir ../reindex/searchable_keys.sql
 
 -- [scan]
 \ir ../scan/_scan_job.sql

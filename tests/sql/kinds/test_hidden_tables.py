@@ -72,3 +72,14 @@ def test_maintenance_keeps_a_dead_job_that_it_cannot_settle_and_does_its_other_t
     conn.execute("call mdm.cleanup_jobs()")
     assert attachment(conn, attachment_id)["virus_scan_status"] == "failed"
     assert stored(conn, dead["id"]) is None
+
+
+def test_vector_has_the_attributes_that_a_policy_hides_from_the_writer(conn, tenant):
+    type_id = entities.make_type(conn, searchable=["name"])
+    with conn.transaction(force_rollback=True):
+        conn.execute("""
+            alter table mdm.ddm_entity_type_attribute enable row level security, force row level security;
+            create policy mdm_jobs on mdm.ddm_entity_type_attribute to mdm_owner using (true);
+            set local role mdm_platform""")
+        [entity_id] = entities.add_entities(conn, tenant, type_id, [{"name": "Berlin"}])
+        assert entities.words(conn, entity_id) == {"berlin"}

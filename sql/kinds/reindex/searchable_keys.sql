@@ -1,0 +1,24 @@
+-- The trigger on our ddm_entity runs as the writer. If policies apply to the writer in ddm_entity_type_attribute, it
+-- reads the keys here, so that it computes the same vector as a reindex.
+create or replace function mdm.searchable_keys(p_entity_type_id uuid)
+returns text[]
+language sql
+stable
+parallel safe
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+  select mdm.require_isolation();
+  select mdm.require_visible_rows('{ddm_entity_type_attribute}');
+
+  select array(
+    select a.attribute_key::text
+    from mdm.ddm_entity_type_attribute a
+    where a.entity_type_id = p_entity_type_id
+      and a.searchable
+    order by a.attribute_key);
+$$;
+
+comment on function mdm.searchable_keys(uuid) is
+  'Returns the sorted keys of a type''s searchable attributes, whatever policies apply to the caller. The trigger on '
+  'the stand-in for ddm_entity calls it.';
