@@ -18,7 +18,7 @@ from devkit.demo.postbox import Postbox, postbox
 from doclogins import INSTALLER, as_login
 from docpages import Session, blocks
 from factories.attachments import running_clamd
-from factories.jobs import Connection, rows, value, violations
+from factories.jobs import Connection, make_due, rows, value, violations
 from jobrunner import schema
 from jobrunner.errors import SchemaError
 from jobrunner.kinds import HANDLERS
@@ -267,7 +267,7 @@ def jobs_wait_for_a_policy_that_was_dropped(platform):
         assert policy in each["last_error"]
         policies.add(policy)
     platform.execute(owner, *policies)
-    platform.execute(platform.dsn("ops"), """select mdm.retry_jobs('{"all": true}')""")
+    make_due(platform.conn, *platform.column("select id from mdm.aa_job where status = 'pending'"))
     platform.drain()
     assert unfinished(platform) == []
     assert "late" in subjects(platform)

@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 from collections.abc import Generator, Iterable, Mapping
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 from uuid import UUID
 
 import psycopg
 from psycopg.rows import args_row, tuple_row
 
 from jobrunner.job import Job
+
+# The one table that clients write directly, as the manual tells upload endpoints to.
+STAGING: Final = "mdm.aa_import_row (import_id, row_no, entity_key, attributes)"
 
 
 class ImportChunk(NamedTuple):
@@ -122,10 +125,9 @@ def stage_rows(
     [(import_id,)] = cursor.execute("select mdm.create_import(%s, %s, %s)", (tenant_id, type_id, name))
     prefix = (str(import_id),)
     if not _can_copy_rows(conn):
-        insert = "insert into mdm.aa_import_row (import_id, row_no, entity_key, attributes) values (%s, %s, %s, %s)"
-        cursor.executemany(insert, (prefix + row for row in rows))
+        cursor.executemany(f"insert into {STAGING} values (%s, %s, %s, %s)", (prefix + row for row in rows))
         return cast(UUID, import_id)
-    with cursor.copy("copy mdm.aa_import_row (import_id, row_no, entity_key, attributes) from stdin") as copy:
+    with cursor.copy(f"copy {STAGING} from stdin") as copy:
         for row in rows:
             copy.write_row(prefix + row)
     return cast(UUID, import_id)
