@@ -52,6 +52,27 @@ comment on function mdm._index_job(bigint, bigint) is
   'Checks the lease and payload of an index job. Returns the desired index (a NULL definition means none), and whether '
   'this is the last attempt. Errors: MJ001 lease lost, MJ005 invalid payload. Private.';
 
+-- The server finishes a build even if its runner has died, and the index then lacks our comment. By the time a job
+-- finds it, the attribute may want another index or none. So mdm.sync_index saves each definition as a step of its job.
+create or replace function mdm._has_begun_build(p_definition text)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select exists (
+    select
+    from (
+      select j.id from mdm.aa_job j where j.job_kind in ('index_sync', 'gin_backfill') and j.status = 'pending'
+      union all
+      select j.id from mdm.aa_job j where j.job_kind in ('index_sync', 'gin_backfill') and j.status = 'running') o
+    where p_definition = (
+      select s.value ->> 'definition' from mdm.aa_job_step s where s.job_id = o.id and s.name = 'index'));
+$$;
+
+comment on function mdm._has_begun_build(text) is
+  'Returns whether a pending or running job has begun to build an index with this definition. Private.';
+
 -- Compares the existing index with the desired one. It counts only if it is valid and has the same definition;
 -- otherwise ours is dropped first. Ours carry a comment, so that a valid index made by hand is never dropped. The
 -- caller holds mdm.lock_index_builds, so an invalid index is left over from a failed build, and not one of ours in
@@ -70,7 +91,11 @@ declare
   v_index record;
 begin
   select pg_catalog.pg_get_indexdef(i.indexrelid) = p_definition as fits, i.indisvalid and i.indisready as is_valid,
-    coalesce(pg_catalog.obj_description(i.indexrelid, 'pg_class') = c_mark, false) as is_ours
+    coalesce(pg_catalog.obj_description(i.indexrelid, 'pg_class') = c_mark, false) as is_marked,
+    case
+      when pg_catalog.obj_description(i.indexrelid, 'pg_class') = c_mark then true
+      else mdm._has_begun_build(pg_catalog.pg_get_indexdef(i.indexrelid))
+    end as is_ours
   into v_index
   from pg_catalog.pg_index i
   join pg_catalog.pg_class c on c.oid = i.indexrelid
@@ -93,7 +118,7 @@ begin
       'Try again when it is built.');
   elsif not v_index.is_valid or (v_index.is_ours and v_index.fits is not true) then
     return query values (format('drop index concurrently if exists mdm.%I', p_index_name), false);
-  elsif v_index.fits and not v_index.is_ours and p_is_building then
+  elsif v_index.fits and not v_index.is_marked and (v_index.is_ours or p_is_building) then
     -- The runner died after the build, before it added the comment.
     return query values (v_mark, false);
   elsif not v_index.fits then

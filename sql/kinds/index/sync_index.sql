@@ -38,6 +38,7 @@ begin
       case when v_job.definition is null then 'none' else 'active' end::mdm.index_status, null);
   elsif v_job.definition is not null then
     perform mdm._set_index_status(v_job.job_kind, v_job.entity_type_id, v_job.key, 'building', null);
+    perform mdm.save_step(p_job_id, p_lease_no, 'index', jsonb_build_object('definition', v_job.definition));
   end if;
 end
 $$;

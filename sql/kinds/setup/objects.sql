@@ -69,6 +69,7 @@ set mdm.objects_of_kinds = '
   routine _gin_backfill_warnings 0;
   routine _gin_index 1 text;
   routine _gin_index_name 1 text;
+  routine _has_begun_build 1 text;
   routine _has_new_events 1 timestamptz;
   routine _has_stem_index 0;
   routine _holds_lease 2 int8 int8;
