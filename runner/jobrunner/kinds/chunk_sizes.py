@@ -18,6 +18,9 @@ OVERHEAD_SHARE: Final = 0.75
 # Chunks then grow while they take at most the first multiple of the overhead, and do not shrink up to the second.
 GROW_UP_TO: Final = 1.2
 KEEP_UP_TO: Final = 1.5
+# A stall can leave a size too small to halve or to grow by a whole row. So a small size that stays is tried doubled.
+FEW_ROWS: Final = 32
+CHUNKS_BETWEEN_TRIALS: Final = 25
 
 
 @dataclass(slots=True)
@@ -30,6 +33,7 @@ class ChunkSize:
     # The most rows and the longest time since the size last halved.
     peak_rows: int = 0
     peak_seconds: float = 0.0
+    repeats: int = 0  # of the present size
 
     def adjust(self, seconds: float) -> None:
         """Choose the next size, after a chunk of the present size took `seconds`."""
@@ -41,7 +45,11 @@ class ChunkSize:
             rows = max(rows, self.rows)
         else:
             self.overhead_seconds = 0.0
-        self.rows = max(1, min(rows, 2 * self.rows, MAX_ROWS))
+        rows = max(1, min(rows, 2 * self.rows, MAX_ROWS))
+        if rows == self.rows < FEW_ROWS and self.repeats >= CHUNKS_BETWEEN_TRIALS:
+            rows *= 2
+        self.repeats = self.repeats + 1 if rows == self.rows else 0
+        self.rows = rows
 
     def _estimate_overhead(self, seconds: float) -> None:
         if seconds < OVERHEAD_SHARE * self.overhead_seconds:

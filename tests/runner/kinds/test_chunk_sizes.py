@@ -61,3 +61,16 @@ def test_expensive_rows_still_shrink_a_chunk_to_one_row():
 def test_chunks_are_short_again_when_the_overhead_ends(slow_chunks):
     chunks = run(ChunkSize(500, TARGET), [(2.0, ROW)] * slow_chunks + [(0.002, ROW)] * 30)
     assert [seconds for _, seconds in chunks[-10:]] == pytest.approx([TARGET] * 10, rel=0.05)
+
+
+@pytest.mark.parametrize("overhead", [0.1, 0.14, 0.2, 5.0])
+def test_chunks_recover_from_a_stall_that_shrank_them_to_one_row(overhead):
+    chunks = run(ChunkSize(500, TARGET), [(100.0, ROW)] + [(overhead, ROW)] * 200)
+    assert chunks[1][0] == 1
+    assert chunks[-1][0] >= 50
+
+
+def test_expensive_rows_are_seldom_tried_in_pairs():
+    rows = [rows for rows, _ in run(ChunkSize(1, TARGET), [(0.002, 1.0)] * 200)]
+    assert max(rows) == 2
+    assert rows.count(2) <= 10
