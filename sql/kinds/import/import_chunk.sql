@@ -28,6 +28,7 @@ begin
   perform mdm.require_isolation();
   perform mdm.require_visible_rows('{ddm_entity_type_attribute}', p_insert => '{ddm_entity}',
     p_update => '{ddm_entity, aa_import_row}');
+  perform mdm._check_search_vector_function(mdm._search_vector_function());  -- a trigger calls it as our owner
   perform mdm._check_row_limit(p_limit);
   v_import := mdm._lock_import(p_job_id, p_lease_no);
   rows_imported := 0;
@@ -86,4 +87,4 @@ comment on function mdm.import_chunk(bigint, bigint, int, text) is
   'they refer to. The first call only matches keys across the whole upload, or releases the job if an earlier import '
   'must finish first. When is_last is true, finish the job in the same transaction. With p_limit 1, p_reject rejects '
   'the next row for that reason. Errors: MJ001 lease lost, MJ005 unknown import, invalid limit, or a value of an '
-  'unknown data type.';
+  'unknown data type, MJ007 an index login could replace the vector function.';

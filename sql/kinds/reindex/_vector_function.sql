@@ -1,6 +1,6 @@
--- The reindex and the trigger on ddm_entity get their vectors from mdm._search_vector, which only calls the default or
--- the platform's function. Its body is the registration. PostgreSQL binds that body to the function itself rather than
--- to its name, so nobody can drop the function and put another in its place.
+-- mdm._search_vector only calls the default or the platform's function, and its body is the registration. PostgreSQL
+-- binds that body to the function itself rather than to its name, so nobody can drop the function and put another in
+-- its place.
 
 create or replace function mdm._search_vector_function()
 returns regproc
@@ -19,7 +19,8 @@ comment on function mdm._search_vector_function() is
   'Returns the platform''s function for search vectors, or NULL if the default applies. Private.';
 
 -- A role that can replace the function can run code as our owner. An index login has the privileges of ddm_entity's
--- owner, and perhaps of other roles. Memberships can change after the registration, so each chunk of a reindex asks.
+-- owner, and perhaps of other roles. Memberships can change after the registration, so each chunk of a reindex or
+-- import asks.
 create or replace function mdm._check_search_vector_function(p_function regproc)
 returns void
 language plpgsql

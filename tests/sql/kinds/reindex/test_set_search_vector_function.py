@@ -6,6 +6,7 @@ import pytest
 from copies import dump_text, load
 from factories.entities import add_entities, chunk, make_type, words
 from factories.jobs import claim_one, enqueue, make_tenant, refused, value
+from factories.uploads import imported
 from installed import hand_to_plain_owner
 from jobrunner import schema
 from jobrunner.errors import SchemaError
@@ -96,12 +97,17 @@ def test_function_that_an_index_login_could_replace_is_refused(platform, owner):
         platform.execute(REGISTER)
 
 
-def test_reindex_stops_when_an_index_login_joins_the_functions_owner_later(platform):
+def import_house(conn):
+    return imported(conn, make_tenant(conn), make_type(conn, searchable=["name"], other=["note"]), [("1", HOUSES)])
+
+
+@pytest.mark.parametrize("run_job", [reindex, import_house])
+def test_job_stops_when_an_index_login_joins_the_functions_owner_later(platform, run_job):
     platform.execute("create role test_linguist; alter function public.german owner to test_linguist")
     platform.execute(REGISTER)
     platform.execute("grant test_linguist to mdm_indexer")
     with refused("MJ007", match="an index login could replace"):
-        reindex(platform)
+        run_job(platform)
 
 
 @pytest.mark.slow
