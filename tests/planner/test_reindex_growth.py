@@ -134,3 +134,19 @@ def test_reindex_of_a_rare_type_passes_other_tenants_in_bounded_chunks(make_data
         assert work.rows < 50 * 30
     assert sum(done["rows_changed"] for done in chunks) == 6
     assert stale(conn) == 200 * 60
+
+
+def test_chunk_does_not_read_the_platforms_other_columns(make_database):
+    conn = make_database()()
+    prepare(conn)
+    conn.execute("alter table mdm.ddm_entity add document text, alter document set storage external")
+    conn.execute(ENTITIES, ([TENANT], 1, 3 * CHUNK, ["own"]))
+    enqueue(conn, payload={"entity_type": "own"}, tenant_id=TENANT)
+    claimed = claim_one(conn)
+    chunk(conn, claimed, CHUNK)
+    with measuring(conn) as narrow:
+        chunk(conn, claimed, CHUNK)
+    conn.execute("update mdm.ddm_entity set document = repeat('x', 200000)")
+    with measuring(conn) as wide:
+        assert chunk(conn, claimed, CHUNK)["rows_changed"] == CHUNK
+    assert_flat(narrow=narrow, wide=wide)

@@ -106,14 +106,19 @@ declare
   -- A map, because a join could compare each row with each type.
   v_keys_by_type jsonb := (
     select jsonb_object_agg(t.id, mdm._searchable_keys(t.id)::text) from unnest(p_type_ids) t (id));
+  -- Passing a whole row reads all its columns, however large. The default needs only one.
+  v_vector text := case
+    when mdm._search_vector_function() is null then 'mdm._entity_search_vector(e.attributes, k.keys)'
+    else 'mdm._search_vector(e.*, k.keys)'
+  end;
   v_changed int;
 begin
   -- The subquery hides the number of ids, and "any" rules out a hash join. Either could lead to a scan of all rows.
-  execute $update$
+  execute format($update$
     with built as materialized (
-      select e.id, e.search_vector as old_vector,
-        mdm._search_vector(e.*, ($2 ->> e.entity_type_id::text)::text[]) as new_vector
+      select e.id, e.search_vector as old_vector, %s as new_vector
       from mdm.ddm_entity e
+      cross join lateral (select ($2 ->> e.entity_type_id::text)::text[]) k (keys)
       where e.id = any((select $1)::uuid[])
     )
     update mdm.ddm_entity e
@@ -121,7 +126,7 @@ begin
     from built b
     where e.id = any(array[b.id])
       and b.new_vector is distinct from b.old_vector
-  $update$ using p_ids, v_keys_by_type;
+  $update$, v_vector) using p_ids, v_keys_by_type;
   get diagnostics v_changed = row_count;
   return v_changed;
 end
