@@ -93,6 +93,20 @@ def test_index_on_the_spellings_of_keys_is_recognized_on_a_varchar(fresh_dsn, co
     assert value(conn, "select mdm._has_stem_index()")
 
 
+def test_index_on_id_is_asked_for_unless_another_begins_with_it(fresh_dsn, connect):
+    conn, writer = connect(dsn=fresh_dsn), connect(dsn=fresh_dsn)
+    conn.execute("alter table mdm.ddm_entity drop constraint ddm_entity_pkey cascade, add primary key (tenant_id, id)")
+    with writer.transaction():
+        writer.execute("delete from mdm.ddm_entity")
+        assert "create index concurrently ix_ddm_entity_id " in migrate(fresh_dsn).stderr
+    conn.execute("create index on mdm.ddm_entity (id, tenant_id) with (fillfactor = 80)")
+    with writer.transaction():
+        writer.execute("delete from mdm.ddm_entity")
+        done = migrate(fresh_dsn)
+    assert done.returncode == 0
+    assert "lacks an index" not in done.stderr
+
+
 def test_no_later_migration_of_the_kinds_builds_an_index():
     _, *later = sorted((ROOT / "sql" / "kinds" / "migrations").glob("*.sql"))
     on_platform = re.compile(r"create (unique )?index \w+\s+on mdm\.(?!aa_job)")

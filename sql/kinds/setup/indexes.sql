@@ -10,6 +10,8 @@ begin
     select w.name, w.definition, w.drawback, c.oid::regclass as table_id, c.reltype, c.relkind, c.relname, c.relowner
     -- Write each definition as pg_get_indexdef prints it, so that the same index is recognized under another name.
     from (values
+      -- Usually the primary key. That of a table with partitions by tenant may begin with tenant_id.
+      ('ddm_entity', 'ix_ddm_entity_id', 'btree (id)', 'a reindex reads the whole table for each row'),
       ('ddm_entity', 'ix_ddm_entity_tenant_type', 'btree (tenant_id, entity_type_id, id)',
         'each chunk of a reindex reads all entities of its tenant and type'),
       -- The body of mdm._key_stem. It comes first, so that no other query mistakes this index for another.
@@ -26,11 +28,14 @@ begin
       and not exists (
         select
         from pg_catalog.pg_index i
+        -- In an expression, a varchar column is printed with a cast.
+        cross join lateral regexp_replace(substring(pg_get_indexdef(i.indexrelid) from ' USING (.*)'),
+          '[(]([a-z_]+)[)]::text', E'\\1', 'g') d (definition)
         where i.indrelid = c.oid
           and i.indisvalid
-          -- In an expression, a varchar column is printed with a cast.
-          and regexp_replace(substring(pg_get_indexdef(i.indexrelid) from ' USING (.*)'), '[(]([a-z_]+)[)]::text',
-            E'\\1', 'g') = w.definition)
+          -- Further columns and storage parameters do no harm.
+          and (d.definition = w.definition
+            or i.indpred is null and d.definition ^@ any (array[w.definition, left(w.definition, -1) || ','])))
   loop
     if to_regclass('mdm.' || v_index.name) is null and pg_relation_size(v_index.table_id) <= c_small_bytes then
       begin
