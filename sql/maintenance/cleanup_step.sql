@@ -9,6 +9,7 @@ as $$
 declare
   -- Deleting a row of a log, or reading a wait, costs much less than deleting a job.
   c_log_rows_per_job constant int := 10;
+  c_cleanup_batch constant int := 500;  -- a cleanup function is not told p_limit
   c_tables constant int := 7;  -- the place of the tables that have a retention
   v_limit int := coalesce(p_limit, 500);
   v_locked boolean;
@@ -46,6 +47,7 @@ begin
       if v_part.cleanup_function is not null then
         execute format('select %s(null::bigint[])', mdm._find_hook(v_part.cleanup_function, 'bigint[]', 'int'))
         into v_count;
+        v_more := v_more or (v_count >= c_cleanup_batch) is true;
       elsif v_part.place = c_tables then
         v_count := mdm._purge_table(v_part.name, c_log_rows_per_job * v_limit);
       elsif v_part.name = 'minutes' then

@@ -62,6 +62,11 @@ def test_one_run_settles_a_job_between_thousands_that_left_nothing(conn, tenant,
     assert state(conn, attachment_id) == "failed"
 
 
+def test_round_with_a_large_limit_says_that_dead_jobs_are_left(conn, tenant):
+    add_history(conn, tenant, 600)
+    assert [value(conn, "select mdm.cleanup_step(10000)") for _ in range(2)] == [True, False]
+
+
 def test_job_that_dies_again_after_a_replay_is_settled_again(conn, tenant, history):
     attachment_id = attach(conn, tenant, "a.txt", 3)
     job_id = die(conn)
