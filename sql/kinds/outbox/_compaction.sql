@@ -68,3 +68,55 @@ $$;
 comment on function mdm._delete_old_events(timestamptz, timestamptz, timestamptz, int, int) is
   'Deletes up to p_limit events that were dispatched from p_from until p_before, oldest first. Keeps those with a dead '
   'delivery, unless they are older than p_dead_before. Private.';
+
+-- Each event is read when it reaches retention_done, and again at retention_dlq. A slow lap over the older ones finds
+-- those that were locked then, or have lost their dead delivery since.
+create or replace function mdm._compact_events(p_limit int, out o_deleted int, out o_has_more boolean)
+returns record
+language plpgsql
+as $$
+declare
+  c_max_kept constant int := 5000;
+  c_max_kept_in_lap constant int := 100;
+  v_before timestamptz;
+  v_dead_before timestamptz;
+  v_position jsonb;
+  v_pass record;
+  v_batch record;
+  v_is_saved boolean;
+begin
+  perform mdm.require_visible_rows('{aa_webhook_delivery}', p_update => '{aa_outbox_event}',
+    p_delete => '{aa_outbox_event}');
+  select clock_timestamp() - k.retention_done,
+    case when k.retention_dlq >= '0' then clock_timestamp() - greatest(k.retention_done, k.retention_dlq) end
+  into v_before, v_dead_before
+  from mdm.aa_job_kind k
+  where k.job_kind = 'outbox_dispatch'
+    and k.retention_done >= '0';
+  o_deleted := 0;
+  o_has_more := false;
+  v_position := mdm._read_position('events');
+  for v_pass in
+    select p.name, p.until, p.max_kept, p.next_start
+    from (
+      values ('dead', v_dead_before, c_max_kept, v_dead_before), ('delivered', v_before, c_max_kept, v_before),
+        ('lap', v_before, c_max_kept_in_lap, null)) p (name, until, max_kept, next_start)
+    where p.until is not null
+  loop
+    exit when o_deleted = p_limit;
+    v_batch := mdm._delete_old_events(
+      (v_position ->> v_pass.name)::timestamptz, v_pass.until, v_dead_before, p_limit - o_deleted, v_pass.max_kept);
+    o_deleted := o_deleted + v_batch.o_deleted;
+    o_has_more := o_has_more or (v_batch.o_from is not null and v_pass.name <> 'lap');
+    v_position := v_position || jsonb_build_object(v_pass.name, coalesce(v_batch.o_from, v_pass.next_start));
+  end loop;
+  -- Without a saved position, the next call would read the same events.
+  v_is_saved := mdm._save_position('events', v_position);
+  o_has_more := o_has_more and v_is_saved;
+  perform mdm.note_upkeep('compact', o_deleted);
+end
+$$;
+
+comment on function mdm._compact_events(int) is
+  'Deletes up to p_limit events whose retention has ended, and passes at most about 5,000 that must stay. Returns '
+  'their number, and whether another call would get further. Private.';

@@ -17,7 +17,10 @@ begin
     begin
       case v_part
         when 'deliveries' then v_count := mdm.give_up_deliveries(c_limit);
-        when 'compact' then v_count := mdm.compact_outbox(c_limit);
+        when 'compact' then
+          select case when c.o_has_more then c_limit else c.o_deleted end
+          into v_count
+          from mdm._compact_events(c_limit) c;
         else v_count := mdm.wake_outbox();
       end case;
       v_largest := greatest(v_largest, v_count);
@@ -31,5 +34,5 @@ end
 $$;
 
 comment on function mdm.settle_outbox(bigint[]) is
-  'Cleanup function of outbox_dispatch: give_up_deliveries, compact_outbox and wake_outbox, at most 500 rows each; '
-  'returns the largest of their numbers.';
+  'Cleanup function of outbox_dispatch. Does the work of give_up_deliveries, compact_outbox and wake_outbox, for at '
+  'most 500 rows each. Returns the largest of their numbers, or 500 if it should be called again.';

@@ -42,7 +42,7 @@ PARTS = {
     "email_send": "settle_emails",
     "index_sync": "settle_index_status",
     "deliveries": "give_up_deliveries",
-    "compact": "compact_outbox",
+    "compact": "_compact_events",
     "wake": "wake_outbox",
     "reindex": "forget_progress",
     "virus_scan": "settle_scans",

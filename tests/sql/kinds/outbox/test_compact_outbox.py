@@ -96,3 +96,12 @@ def test_event_that_was_passed_is_deleted_once_it_may_go(conn: Connection, tenan
     else:
         conn.execute("delete from mdm.aa_webhook_endpoint")
     assert compact(conn) + compact(conn) == 250
+
+
+@pytest.mark.parametrize("statement", ["select mdm.compact_outbox()", "call mdm.cleanup_jobs()"])
+def test_one_run_gets_past_more_dead_events_than_a_batch_reads(conn: Connection, tenant: UUID, statement: str) -> None:
+    make_dead_events(conn, tenant, 5200, "40 hours")
+    conn.execute("update mdm.aa_outbox_event set dispatched_at = dispatched_at + id * interval '1 ms'")
+    make_events(conn, 3, "30 hours")
+    conn.execute(statement.encode())
+    assert left(conn) == 5200
