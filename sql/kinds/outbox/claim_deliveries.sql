@@ -30,6 +30,7 @@ declare
   c_setting constant text := 'mdm.outbox_scan';
   c_lifetime constant interval := interval '1 second';
   c_limit constant int := coalesce(p_limit, 8);
+  c_remembered constant int := greatest(c_limit, 500);
   v_scan record;
   v_is_whole boolean;
   v_planned_at timestamptz;
@@ -83,7 +84,11 @@ begin
       from unnest(v_batch.o_endpoint_ids) n (id)
       where n.id not in (select unnest(v_scan.endpoint_ids));
     end if;
-    perform set_config(c_setting, to_jsonb(v_scan)::text, false);
+    -- Each claim parses this, so it has only the first endpoints. The next search of everything finds the others.
+    perform set_config(c_setting, jsonb_build_object(
+      'lease_no', v_scan.lease_no, 'began_at', v_scan.began_at,
+      'event_from', v_scan.event_from, 'search_after', v_scan.search_after,
+      'endpoint_ids', v_scan.endpoint_ids[:c_remembered], 'starts', v_scan.starts[:c_remembered])::text, false);
 
     return query
     with due as materialized (

@@ -97,3 +97,19 @@ def test_claim_creates_a_bounded_number_of_deliveries_and_tenants_take_turns(con
     assert value(conn, "select planned_at is not null from mdm.aa_outbox_event where id = %s", event_id)
     take(conn, job)
     assert len(deliveries(conn)) == 10_501
+
+
+def test_session_remembers_few_of_many_waiting_endpoints_and_serves_all(conn, tenant):
+    make_endpoint(conn, tenant)
+    conn.execute(
+        """insert into mdm.aa_webhook_endpoint (tenant_id, url, secret)
+           select tenant_id, url, secret from mdm.aa_webhook_endpoint, generate_series(2, 700)"""
+    )
+    make_event(conn, tenant)
+    job = claim_one(conn, "outbox_dispatch")
+    posted = []
+    while taken := take(conn, job, 200):
+        assert value(conn, "select jsonb_array_length(current_setting('mdm.outbox_scan')::jsonb -> 'starts')") <= 500
+        posted += [one["endpoint_id"] for one in taken]
+        store(conn, job, taken)
+    assert len(posted) == len(set(posted)) == 700
