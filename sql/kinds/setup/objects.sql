@@ -47,6 +47,7 @@ set mdm.objects_of_kinds = '
   routine _check_values 4 aa_import int4 _int4 bool;
   routine _claimed_job 3 int8 int8 _text;
   routine _clean_text 1 text;
+  routine _compact_events 1 int4;
   routine _comparable_key 2 text bool;
   routine _conversion_of 1 text;
   routine _convert_value 2 jsonb text;
