@@ -47,9 +47,17 @@ def test_first_installation_is_refused_until_the_policy_exists(pg_server, empty_
 def test_upgrade_warns_of_a_table_of_the_kinds_and_refuses_one_of_the_engine(empty_dsn, connect, caplog):
     conn = connect(dsn=empty_dsn)
     conn.execute(printed_by(RELEASED[-1]).encode())
-    conn.execute("alter table mdm.ddm_attachment enable row level security")
+    conn.execute("""
+        insert into mdm.ddm_entity_type (type_key) values ('city');
+        insert into mdm.ddm_entity_type_attribute (entity_type_id, attribute_key, sortable)
+        select id, 'name', true from mdm.ddm_entity_type""")
+    tables = ("ddm_attachment", "ddm_entity_type", "ddm_entity_type_attribute")
+    for table in tables:  # this policy makes any query of the installer fail
+        conn.execute(f"""
+            alter table mdm.{table} enable row level security;
+            create policy tenant on mdm.{table} using (current_setting('app.tenant_id') <> '')""")
     schema.migrate(empty_dsn)
-    assert POLICY.format("ddm_attachment") in caplog.text
+    assert all(POLICY.format(table) in caplog.text for table in tables)
     conn.execute(f"""
         alter table mdm.aa_audit_log enable row level security; {POLICY.format("aa_audit_log")}
         create policy narrow on mdm.aa_audit_log as restrictive for insert with check (tenant_id is not null);

@@ -4,6 +4,10 @@ do $$
 declare
   v_attribute record;
 begin
+  -- The preflight has warned of such a policy. It may also make the query fail, and that must not stop an upgrade.
+  if exists (select from mdm._hiding_policies('mdm.ddm_entity_type_attribute', current_user, '{select}')) then
+    return;
+  end if;
   for v_attribute in
     select a.entity_type_id, a.attribute_key, d.index_name
     from mdm.ddm_entity_type_attribute a
