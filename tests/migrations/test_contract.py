@@ -66,6 +66,18 @@ def test_contract_has_the_columns_and_conflict_targets_of_every_insert(contract)
     assert targets == listed(contract, "unique")
 
 
+@pytest.mark.quick
+def test_contract_has_the_columns_that_an_update_sets_to_null(contract):
+    tables, cleared = listed(contract, "columns"), defaultdict(set)
+    code = re.sub(r"--.*", "", "".join(text_of(path) for path in phase_files("repeatable")))
+    for table, assignments in re.findall(r"(?s)update mdm\.(\w+) \w+\s+set (.*?)\s(?:from|where)\s", code):
+        if table in tables:  # a CASE without ELSE yields NULL too
+            cleared[table].update(re.findall(r"(\w+) = (?:null\b|case (?:(?!else).)* end\b)", assignments))
+    assert "sent_at" in cleared["aa_email_log"]
+    nullable = listed(contract, "nullable")
+    assert {f"{table}.{name}" for table, names in cleared.items() for name in names - nullable[table]} == set()
+
+
 def test_no_function_uses_a_column_that_the_contract_leaves_out(fresh_dsn, connect):
     conn = connect(dsn=fresh_dsn)
     if not value(conn, "select exists (select from pg_available_extensions where name = 'plpgsql_check')"):
