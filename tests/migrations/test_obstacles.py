@@ -99,6 +99,15 @@ create table mdm.ddm_entity (
   id uuid primary key default gen_random_uuid(), tenant_id uuid, entity_type_id uuid, entity_key text, attributes jsonb,
   search_vector tsvector generated always as (to_tsvector('german', attributes)) stored, updated_at timestamptz,
   version int not null, unique (entity_key, entity_type_id, tenant_id));
+create type mdm.import_row_status as enum ('pending', 'imported', 'rejected');
+create table mdm.aa_import_row (
+  import_id uuid, row_no int, entity_key text, attributes jsonb, status mdm.import_row_status not null, error text,
+  entity_id uuid);
+create type mdm.webhook_delivery_status as enum ('pending', 'delivered', 'failed', 'dlq');
+create table mdm.aa_webhook_delivery (
+  event_id bigint, endpoint_id uuid, status mdm.webhook_delivery_status not null, attempts int not null,
+  available_at timestamptz, job_id bigint, lease_no bigint, response_status int, last_error text,
+  completed_at timestamptz);
 create function mdm.number() returns trigger language plpgsql as 'begin new.version := 1; return new; end';
 create trigger number before insert on mdm.ddm_entity for each row execute function mdm.number();
 """
@@ -187,6 +196,7 @@ def test_obstacles_that_need_a_decision_get_no_sql(empty_dsn, connect):
         "(id, name, kind) select gen_random_uuid(), 'unknown', <kind> where not exists",
         "bulk_import: type mdm.import_status is not an enum",
         "bulk_import: Only a warning: column mdm.ddm_entity.version is mandatory",
+        "column mdm.aa_import_row.status is mandatory, but `jobrunner import` does not fill it. Give it a default.",
         "email_send: mdm.aa_tenant is not a table, so the stand-in for mdm.aa_email_log cannot have a foreign key",
         "outbox_dispatch: column mdm.aa_outbox_event.id is uuid instead of bigint",
         "outbox_dispatch: column mdm.aa_outbox_event.planned_at (timestamptz) is missing",
@@ -194,6 +204,7 @@ def test_obstacles_that_need_a_decision_get_no_sql(empty_dsn, connect):
     ):
         assert expected in found
     assert "unique index" not in found
+    assert "column mdm.aa_webhook_delivery" not in found
     assert sql_in(report) == []
 
 

@@ -20,6 +20,7 @@ a [stand-in](tables.md).
 
 - Every kind also needs what the engine needs, and `cleanup_jobs` needs nothing else.
 - A table may have more columns. Where we insert rows, a column that we do not fill needs a default, or must allow NULL.
+  An `id` listed here needs a default, and `aa_import_row.status` must default to `pending`.
 - Types of one category are interchangeable, such as `int` and `bigint`, or `text` and `varchar`. An enum, `uuid`,
   `jsonb` and `tsvector` must match exactly. An enum may have more labels.
 - The privileges are those of `mdm_owner`, or of the installing login after `--no-roles`. The installer grants them if

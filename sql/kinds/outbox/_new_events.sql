@@ -103,8 +103,8 @@ begin
     order by s.id
   ),
   inserted as (
-    insert into mdm.aa_webhook_delivery (event_id, endpoint_id, available_at)
-    select e.id, w.id, clock_timestamp()
+    insert into mdm.aa_webhook_delivery (event_id, endpoint_id, status, attempts, available_at)
+    select e.id, w.id, 'pending', 0, clock_timestamp()
     from events e
     cross join unnest(e.endpoint_ids) w (id)
   ),

@@ -83,7 +83,7 @@ begin
       "columns": ["event_id bigint", "endpoint_id uuid", "status mdm.webhook_delivery_status", "attempts int = 0",
         "available_at timestamptz", "job_id bigint = null", "lease_no bigint = null", "response_status int = null",
         "last_error text = null", "completed_at timestamptz"],
-      "insert": ["event_id", "endpoint_id", "available_at"],
+      "insert": ["event_id", "endpoint_id", "status", "attempts", "available_at"],
       "update": [],
       "nullable": ["job_id", "lease_no", "response_status", "last_error", "completed_at"],
       "references": ["aa_outbox_event", "aa_webhook_endpoint"]},

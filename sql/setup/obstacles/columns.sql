@@ -50,11 +50,13 @@ begin
         when f.gets_null then format('is NOT NULL, but %s stores NULL in it.', f.writer)
         else format('is mandatory, but %s does not fill it. %s', f.writer, case
           when f.has_trigger then 'Unless a trigger does, give it a default.'
+          when f.needs_value then 'Give it a default.'
           else 'Give it a default, or allow NULL.' end)
       end) as problem,
       case
         when f.is_generated or f.has_trigger or c.relkind not in ('r', 'p') or t.typnotnull then null
-        when not f.is_key then array[format('alter table mdm.%I alter column %I drop not null;', c.relname, a.attname)]
+        when not f.needs_value
+          then array[format('alter table mdm.%I alter column %I drop not null;', c.relname, a.attname)]
         when a.atttypid = 'uuid'::regtype and a.attname = 'id'
           then array[format('alter table mdm.%I alter column id set default gen_random_uuid();', c.relname)]
       end as cure,
@@ -77,10 +79,16 @@ begin
           join pg_catalog.pg_proc p on p.oid = g.tgfoid
           where g.tgrelid = c.oid and g.tgtype & 7 = 7 and g.tgenabled in ('O', 'A')
             and strpos(lower(p.prosrc || encode(g.tgargs, 'escape')), lower(a.attname)) > 0) as has_trigger,
-        exists (
+        -- A row without a key or status would be accepted, and then never be found.
+        a.attname in ('id', 'status') and exists (
+          select
+          from jsonb_array_elements(current_setting('mdm.contract')::jsonb) n
+          cross join lateral jsonb_array_elements_text(n -> 'columns') d
+          where n -> 'table' = e -> 'table' and split_part(d, ' ', 1) = a.attname)
+        or exists (
           select
           from pg_catalog.pg_index i
-          where i.indrelid = c.oid and i.indisprimary and a.attnum = any (i.indkey)) as is_key) f
+          where i.indrelid = c.oid and i.indisprimary and a.attnum = any (i.indkey)) as needs_value) f
     where e ? 'table'
       and (f.is_generated or ((a.attnotnull or t.typnotnull) and (f.gets_null or f.is_left_out)))) o;
 end
