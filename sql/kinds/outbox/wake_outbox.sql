@@ -9,10 +9,10 @@ as $$
 declare
   v_before timestamptz := clock_timestamp() - interval '30 seconds';
 begin
-  perform mdm.require_visible_rows('{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   if not mdm._is_enabled('outbox_dispatch') then
     return 0;
   end if;
+  perform mdm.require_visible_rows('{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   if not mdm._has_new_events(v_before) and (mdm._next_delivery_at() < v_before) is not true then
     return 0;
   end if;

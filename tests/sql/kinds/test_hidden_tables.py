@@ -74,6 +74,14 @@ def test_maintenance_keeps_a_dead_job_that_it_cannot_settle_and_does_its_other_t
     assert stored(conn, dead["id"]) is None
 
 
+def test_disabled_outbox_is_not_woken_and_needs_no_policy(conn):
+    with hidden(conn, "aa_outbox_event"):
+        with refused("MJ007", match="hides rows of mdm.aa_outbox_event "):
+            conn.execute("select mdm.wake_outbox()")
+        conn.execute("""select mdm.set_job_kind('outbox_dispatch', '{"enabled": false}')""")
+        assert conn.execute("select mdm.wake_outbox()").fetchone() == (0,)
+
+
 def test_vector_has_the_attributes_that_a_policy_hides_from_the_writer(conn, tenant):
     type_id = entities.make_type(conn, searchable=["name"])
     with conn.transaction(force_rollback=True):
