@@ -101,5 +101,6 @@ def test_without_roles_only_a_forced_policy_hides_rows_and_it_stays_forced(owner
     conn.execute("alter table mdm.aa_tenant force row level security")
     with refused("MJ007", match='hides rows of mdm.aa_tenant from "Shop Owner"'):
         enqueue(conn, "cleanup_jobs", tenant_id=tenant)
-    with pytest.raises(SchemaError, match=r'create policy mdm_jobs on mdm\.aa_tenant to "Shop Owner" using'):
+    policy = r'create policy mdm_jobs on mdm\.aa_tenant to "Shop Owner" using \(true\) /\* your application then sees'
+    with pytest.raises(SchemaError, match=policy):
         schema.migrate(owner_dsn, engine_only=True, no_roles=True)

@@ -56,13 +56,16 @@ set local mdm.hidden_rows_query = $query$
     where not s.is_exempt
     group by s.id, s.name, s.reader, n.code, n.is_check)
   select format('row-level security hides rows of %s from %I', c.name, c.reader) as problem,
-    format('create policy %I on %s to %I using (true);', (
+    format('create policy %I on %s to %I using (true)%s;', (
       select f.name
       from generate_series(1, 100) n (number)
       cross join concat('mdm_jobs', '_' || nullif(n.number, 1)) f (name)
       where not exists (select from pg_catalog.pg_policy p where p.polrelid = c.id and p.polname = f.name::name)
       order by n.number
-      limit 1), c.name, c.reader) as remedy
+      limit 1), c.name, c.reader,
+      -- Without roles, or behind a view, the reader is one of the application's own roles.
+      case when c.reader <> 'mdm_owner' then ' /* your application then sees all rows too, if it uses this role */' end
+    ) as remedy
   from clause c
   where c.is_open is not true
   union
