@@ -27,3 +27,8 @@ from unnest('{done, dlq, failed, running, pending}'::job_status[]) s;
 insert into aa_job (tenant_id, job_kind, payload) values (md5('Süd')::uuid, 'reindex', '{"entity_type": "city"}');
 insert into aa_email_log (tenant_id, job_id, recipient, subject, status, sent_at)
 values (md5('Nord')::uuid, 1, 'ada@example.org', 'was done', 'sent', now());
+-- The newest job has been deleted, and its mail is still in the log.
+alter table aa_email_log drop constraint aa_email_log_job_id_fkey;
+insert into aa_email_log (tenant_id, job_id, recipient, subject, status, sent_at)
+values (md5('Nord')::uuid, 7, 'ada@example.org', 'was deleted', 'sent', now());
+alter table aa_email_log add foreign key (job_id) references aa_job not valid;
