@@ -119,6 +119,19 @@ def test_chunk_without_the_index_reads_only_its_own_tenant_and_type(make_databas
     assert stale(conn) == 10_000
 
 
+def test_chunk_without_an_index_on_id_does_not_read_the_table_for_each_row(make_database):
+    conn = make_database()()
+    prepare(conn)
+    conn.execute("alter table mdm.ddm_entity drop constraint ddm_entity_pkey cascade")
+    conn.execute("drop index mdm.ix_ddm_entity_tenant_type")
+    conn.execute(ENTITIES, ([TENANT], 1, 2000, ["own"]))
+    enqueue(conn, tenant_id=TENANT)
+    claimed = claim_one(conn)
+    with measuring(conn) as work:
+        assert chunk(conn, claimed, 100)["rows_changed"] == 100
+    assert work.rows < 10 * 2000
+
+
 def test_reindex_of_a_rare_type_passes_other_tenants_in_bounded_chunks(make_database):
     conn = make_database()()
     prepare(conn)

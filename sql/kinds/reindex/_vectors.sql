@@ -113,7 +113,7 @@ declare
   end;
   v_changed int;
 begin
-  -- The subquery hides the number of ids, and "any" rules out a hash join. Either could lead to a scan of all rows.
+  -- The subquery hides the number of ids. If the planner knew it, it might prefer to read all rows.
   execute format($update$
     with built as materialized (
       select e.id, e.search_vector as old_vector, %s as new_vector
@@ -124,7 +124,7 @@ begin
     update mdm.ddm_entity e
     set search_vector = b.new_vector
     from built b
-    where e.id = any(array[b.id])
+    where e.id = b.id
       and b.new_vector is distinct from b.old_vector
   $update$, v_vector) using p_ids, v_keys_by_type;
   get diagnostics v_changed = row_count;

@@ -11,12 +11,7 @@ as $$
   select mdm.require_isolation();
   select mdm.require_visible_rows('{ddm_entity_type_attribute}');
 
-  select array(
-    select a.attribute_key::text
-    from mdm.ddm_entity_type_attribute a
-    where a.entity_type_id = p_entity_type_id
-      and a.searchable
-    order by a.attribute_key);
+  select mdm._searchable_keys(p_entity_type_id);
 $$;
 
 comment on function mdm.searchable_keys(uuid) is
