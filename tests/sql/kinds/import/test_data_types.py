@@ -102,13 +102,26 @@ def test_unknown_type_stops_the_import_only_if_it_has_a_value(platform):
     assert entities(platform, tenant) == {"a": {"shape": None}, "b": {}}
 
 
-def test_json_from_an_earlier_file_reader_stops_the_import(conn):
+@pytest.mark.parametrize(
+    ("data_type", "read_as", "staged"),
+    [
+        ("money", "json", '{"amount": "1.5"}'),
+        # Before the upgrade, the reader was told the label itself, and took the column for text.
+        ("money", "money", '{"amount": "1.5"}'),
+        ("integer", "integer", '"1.000"'),
+        ("decimal", "decimal", '"1.234"'),
+    ],
+)
+def test_value_that_an_earlier_file_reader_misread_stops_the_import(conn, data_type, read_as, staged):
     thing = make_type(conn, "thing")
-    add_attribute(conn, thing, "price", "money")
+    add_attribute(conn, thing, "price", data_type)
     import_id = value(conn, "select mdm.create_import(%s, %s, '')", make_tenant(conn), thing)
-    conn.execute("""insert into mdm.aa_import_row values (%s, 1, 'k', '{"price": {"amount": "1.5"}}')""", (import_id,))
-    call(conn, "configure_import", import_id=import_id, source={"columns": [[1, "price", "json"]]})
-    with refused("MJ005", match="changes the JSON in price"):
+    call(conn, "configure_import", import_id=import_id, source={"columns": [[1, "price", read_as]]})
+    stage = "insert into mdm.aa_import_row values (%s, %s, %s, jsonb_build_object('price', %s::jsonb))"
+    conn.execute(stage, (import_id, 1, "blank", '""'))
+    assert call(conn, "check_import", import_id=import_id) == []
+    conn.execute(stage, (import_id, 2, "k", staged))
+    with refused("MJ005", match="misreads the values in price"):
         call(conn, "check_import", import_id=import_id)
 
 
