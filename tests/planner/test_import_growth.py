@@ -203,3 +203,20 @@ def test_purge_of_rows_costs_a_batch(make_database, statistics):
         platform.grow(4000)
     _, *large = purge(3000)
     assert_flat(small=small, **{f"batch {at}": work for at, work in enumerate(large)})
+
+
+def test_purge_reads_the_history_once_if_it_has_no_index(make_database):
+    """Each import of the batch asks for the unfinished ones of its type. A failed one makes them ask in every round."""
+    platform = Platform(make_database())
+    conn = platform.conn
+    conn.execute("drop index mdm.ix_aa_import_history")
+    platform.grow(2000)
+    conn.execute(
+        "insert into mdm.aa_import (tenant_id, entity_type_id, status, completed_at) values (%s, %s, 'failed', now())",
+        (OWN, platform.type_id),
+    )
+    work = {}
+    for limit in (1, 30, 90):
+        with measuring(conn) as work[limit]:
+            assert value(conn, "select o_deleted from mdm._purge_import_rows(now(), null, %s)", limit) == 0
+    assert work[90].rows < 1.5 * work[30].rows  # buffers also count the lookups of the batch itself

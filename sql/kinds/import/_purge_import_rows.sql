@@ -71,12 +71,15 @@ declare
   v_batch uuid[] := array(select i.id from mdm.aa_import i where i.id >= v_from order by i.id limit p_limit);
   v_import_id uuid;
   v_import mdm.aa_import;
+  v_scope text;
+  -- For each tenant and type, when its oldest unfinished import was submitted. Without the optional index, finding out
+  -- reads all their imports.
+  v_unfinished jsonb := '{}'::jsonb;
   v_purged record;
 begin
   perform mdm.require_visible_rows(p_update => '{aa_import}', p_delete => '{aa_import_row}');
   o_deleted := 0;
   foreach v_import_id in array v_batch loop
-    -- The lock keeps an import from being submitted again meanwhile.
     select i.*
     into v_import
     from mdm.aa_import i
@@ -84,15 +87,25 @@ begin
       -- In this form, the conditions run in order, and select no other index.
       and case when i.status = 'done' and i.completed_at < p_before then
         exists (select from mdm.aa_import_row r where r.import_id = v_import_id and r.status <> 'pending')
-        -- When an earlier import is replayed, it reads these rows to keep the values that they wrote.
-        and not exists (
-          select
-          from mdm._unfinished_imports(i.tenant_id, i.entity_type_id) u
-          where u.status in ('pending', 'running', 'failed')
-            and coalesce((select s.submitted_at from mdm.aa_import_state s where s.import_id = u.id), '-infinity')
-              <= i.completed_at)
-      end
-    for no key update of i skip locked;
+      end;
+    continue when not found;
+
+    -- When an earlier import is replayed, it reads these rows to keep the values that they wrote.
+    v_scope := concat(v_import.tenant_id, v_import.entity_type_id);
+    if not v_unfinished ? v_scope then
+      v_unfinished := v_unfinished || jsonb_build_object(v_scope, (
+        select min(coalesce((select s.submitted_at from mdm.aa_import_state s where s.import_id = u.id), '-infinity'))
+        from mdm._unfinished_imports(v_import.tenant_id, v_import.entity_type_id) u
+        where u.status in ('pending', 'running', 'failed')));
+    end if;
+    continue when (v_unfinished ->> v_scope)::timestamptz <= v_import.completed_at;
+
+    -- The lock keeps an import from being submitted again meanwhile.
+    perform
+    from mdm.aa_import i
+    where i.id = v_import_id
+      and (i.status = 'done' and i.completed_at = v_import.completed_at) is true
+    for no key update skip locked;
     continue when not found;
 
     v_purged := mdm._purge_rows_of(v_import, case when v_import_id = v_from then v_after_row else 0 end,
