@@ -25,7 +25,7 @@ as $$
       where not exists (select from mdm.aa_principal p where p.id = pt.principal_id))
       and not exists (select from mdm._hiding_policies('mdm.aa_principal', current_user, '{select}')))
   union all
-  -- The tenant policy reads the bindings as whoever queries the table, which is the owner only in our views.
+  -- The tenant policy reads the bindings as the role that queries the table, which is the owner only in our views.
   select format('%I is bound to tenants, but sees all jobs in the table mdm.aa_job, because %s', r.rolname,
       min(h.o_problem)),
     'Revoke its privileges on the table mdm.aa_job, and grant it mdm_monitor instead.'

@@ -65,7 +65,7 @@ set enable_mergejoin = off
 set jit = off
 as $$
 declare
-  -- The position is an import, followed by the last deleted row if its purge is under way.
+  -- The position is an import, followed by the last deleted row if its purge has begun.
   v_from uuid := coalesce(split_part(p_after, ' ', 1)::uuid, '00000000-0000-0000-0000-000000000000');
   v_after_row int := coalesce(nullif(split_part(p_after, ' ', 2), '')::int, 0);
   v_batch uuid[] := array(select i.id from mdm.aa_import i where i.id >= v_from order by i.id limit p_limit);

@@ -74,7 +74,7 @@ set local mdm.hidden_rows_query = $query$
   from clause c
   cross join unnest(c.restrictions) p (name)
   union
-  -- The tenant policies read these two tables for whoever queries our views.
+  -- The tenant policies read these two tables for every reader of our views.
   select format('the view %s lets row-level security hide rows of %s from each login', s.invoker_view, s.name),
     format('alter view %s set (security_invoker = false);', s.invoker_view)
   from secured s
