@@ -51,7 +51,7 @@ def test_old_claims_work_at_every_step_and_old_runners_obey_a_keys_rate(server_o
         applied = value(conn, "select array(select id from mdm.aa_schema_migration)")
         with exclusive_session(dsn) as installer:
             with installer.transaction():
-                run_files(installer, phase_files("preflight"))
+                run_files(installer, [*phase_files("inventory"), *phase_files("preflight")])
             for path in [path for name, path in migration_files().items() if name not in applied]:
                 with installer.transaction():
                     run_files(installer, [path])
