@@ -5,9 +5,9 @@ from contextlib import closing
 
 from factories.jobs import call, claim, cool_down, enqueue, finish, make_kind, make_tenant, value, violations
 from factories.limits import pass_time, share_limit
-from jobrunner.schema.files import migration_files, phase_files
+from jobrunner.schema.files import migration_files
 from jobrunner.schema.session import exclusive_session, run_files
-from releases.versions import CHECKOUT
+from releases.versions import CHECKOUT, run_preflight
 from runnerkit import Command, eventually
 
 LAST_WITHOUT = "8135685f"
@@ -50,8 +50,7 @@ def test_old_claims_work_at_every_step_and_old_runners_obey_a_keys_rate(server_o
         work()
         applied = value(conn, "select array(select id from mdm.aa_schema_migration)")
         with exclusive_session(dsn) as installer:
-            with installer.transaction():
-                run_files(installer, [*phase_files("inventory"), *phase_files("preflight")])
+            run_preflight(installer)
             for path in [path for name, path in migration_files().items() if name not in applied]:
                 with installer.transaction():
                     run_files(installer, [path])

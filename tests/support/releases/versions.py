@@ -12,6 +12,8 @@ from tempfile import TemporaryDirectory
 import psycopg
 
 from installed import try_install
+from jobrunner.schema.files import phase_files
+from jobrunner.schema.session import run_files
 from runnerkit import TESTS, jobrunner
 from servers.cluster import ROOT, missing
 
@@ -69,6 +71,14 @@ class Version:
 
 
 CHECKOUT = Version("checkout", ROOT, Path(sys.executable).parent)
+
+
+def run_preflight(installer):
+    """Do what this checkout's installer does before its first migration."""
+    installer.execute("set mdm.engine_only = off; set mdm.no_roles = off")
+    run_files(installer, ["setup/check_database.sql", *phase_files("inventory")])
+    with installer.transaction():
+        run_files(installer, phase_files("preflight"))
 
 
 def make_environment(folder, *requirements):
