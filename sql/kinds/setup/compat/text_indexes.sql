@@ -4,10 +4,12 @@ do $$
 declare
   v_attribute record;
 begin
-  -- The preflight has warned of such a policy. It may also make the query fail, and that must not stop an upgrade.
-  if exists (select from mdm._hiding_policies('mdm.ddm_entity_type_attribute', current_user, '{select}')) then
-    return;
-  end if;
+  begin
+    perform mdm.require_visible_rows('{ddm_entity_type_attribute}');
+  exception
+    -- The preflight has warned of this policy. It may also make the query fail, and that must not stop an upgrade.
+    when sqlstate 'MJ007' then return;
+  end;
   for v_attribute in
     select a.entity_type_id, a.attribute_key, d.index_name
     from mdm.ddm_entity_type_attribute a
