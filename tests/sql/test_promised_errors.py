@@ -279,7 +279,7 @@ INDEX_CASES = {("sync_index", "MJ004"), ("sync_index", "55P03"), ("fail_index", 
 COPY_CASES = {("claim_job", "MJ007"), ("check_tenants", "MJ007"), ("clear_jobs", "MJ007")}
 # kinds/reindex/test_set_search_vector_function.py has these.
 VECTOR_CASES = {("set_search_vector_function", "MJ005"), ("set_search_vector_function", "MJ007")}
-VECTOR_CASES |= {("reindex_chunk", "MJ007")}
+VECTOR_CASES |= {("reindex_chunk", "MJ007"), ("import_chunk", "MJ007")}
 # execution/test_renew_tokens.py has this.
 ISOLATION_CASES = {("renew_tokens", "MJ005")}
 
