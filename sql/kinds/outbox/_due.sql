@@ -69,6 +69,7 @@ returns table (event_id bigint, endpoint_id uuid, available_at timestamptz)
 language plpgsql
 set enable_sort = off
 set enable_incremental_sort = off
+set jit = off
 as $$
 #variable_conflict use_column
 declare

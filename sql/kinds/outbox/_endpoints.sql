@@ -149,6 +149,7 @@ create or replace function mdm._delete_next_gone_marks()
 returns void
 language plpgsql
 set enable_sort = off
+set jit = off
 as $$
 declare
   c_limit constant int := 100;
