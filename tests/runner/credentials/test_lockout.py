@@ -99,6 +99,7 @@ def test_exit_waits_for_handlers_and_outcomes_and_a_login_cancels_it(admin, guar
         eventually(lambda: said(lines, "restart_needed"))
         login.rotate(first)
         eventually(lambda: status(admin, connecting) == "done" and served.pool.ready)
+        eventually(lambda: not served.pool._lockout._was_locked_out)  # real lockouts are two minutes apart
         login.rotate()
         login.end_sessions("fetcher")
         eventually(lambda: len(said(lines, "restart_needed")) == 2)
