@@ -59,10 +59,17 @@ class Executor:
         else:
             self.app.set_current()
         with running(run, is_alone=self.is_alone):
+            journal = Journal(self.database, run)
+            if journal.record.state == State.DONE:
+                return None
+            if journal.record.state == State.FAILED:
+                raise PermanentError(journal.record.error)
             if run.message.task not in self.app.tasks:
+                error = clean(f"this runner has no task {run.message.task}: import its module, then replay")
                 fail_unknown(self.app, run.message)
-                raise PermanentError(f"this runner has no task {run.message.task}: import its module, then replay")
-            attempt = _Attempt(self, run)
+                journal.save(State.FAILED, error=error, message=None)
+                raise PermanentError(error)
+            attempt = _Attempt(self, run, journal)
             with observed_by(attempt):
                 return attempt.perform()
 
@@ -70,13 +77,13 @@ class Executor:
 class _Attempt:
     """One attempt of a job. Celery calls its methods from `around_call` on, as `delivery.Observer` describes."""
 
-    def __init__(self, executor: Executor, run: Run) -> None:
+    def __init__(self, executor: Executor, run: Run, journal: Journal) -> None:
         self._executor = executor
         self._database = executor.database
         self._run = run
         self._job = run.job
         self._task = executor.app.tasks[run.message.task]
-        self._journal = Journal(executor.database, run)
+        self._journal = journal
         if self._journal.record.message is not None:
             run.message = messages.load(asdict(self._journal.record))
         self._delivery: Delivery
@@ -90,10 +97,6 @@ class _Attempt:
 
     def perform(self) -> Any:
         record = self._journal.record
-        if record.state == State.DONE:
-            return None
-        if record.state == State.FAILED:
-            raise PermanentError(record.error)
         seconds = self._run.message.seconds_until_due()
         if record.message and record.recoveries != self._job.recoveries and seconds > 1:
             raise Snooze(seconds, "a crash came before its retry was scheduled")
