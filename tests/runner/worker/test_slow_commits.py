@@ -7,15 +7,15 @@ import pytest
 
 from chaos.failover import PRIMARY, pair
 from devkit import devserver
-from factories.jobs import claim, enqueue, enqueue_many, make_kind, status, statuses, value
+from factories.jobs import claim, enqueue, enqueue_many, job, make_kind, status, statuses, value
 from handlers.held import Held
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.worker import claim_job
 from jobrunner.db.session import Session
-from jobrunner.worker.claim import claim_timer, pacing, schedule_timer
-from jobrunner.worker.config import RunnerConfig
+from jobrunner.worker.claim import claim_timer, confirmation, pacing, schedule_timer
+from jobrunner.worker.config import Mode, RunnerConfig
 from jobrunner.worker.runner import Runner
-from runnerkit import drain, eventually, serving
+from runnerkit import drain, eventually, said, serving
 from servers.cluster import missing, running_server
 from servers.pgbouncer import pgbouncer
 from sessions import background, result
@@ -76,12 +76,12 @@ def test_claim_frees_its_limits_but_starts_no_job_until_the_standby_has_it(serve
 
 
 def cancel_before_flush(monkeypatch, canceller, job_id):
-    run = Session.run
+    run, job_ids = Session.run, [job_id]
 
     def run_and_cancel(session, call):
         found = run(session, call)
-        if getattr(found, "is_unflushed", False) and found:
-            canceller.execute("select mdm.cancel_job(%s)", [job_id])
+        if getattr(found, "is_unflushed", False) and found and job_ids:
+            canceller.execute("select mdm.cancel_job(%s)", [job_ids.pop()])
         return found
 
     monkeypatch.setattr(Session, "run", run_and_cancel)
@@ -106,6 +106,80 @@ def test_open_cancellation_of_one_job_does_not_hold_up_its_claim(servers, connec
     with serving(servers[0].dsn(), {"capped": noop}, concurrency=2):
         eventually(lambda: status(conn, other_id) == "done")
         canceller.commit()
+
+
+@pytest.fixture
+def primary(servers, connect):
+    """A connection to the primary, whose queue is empty."""
+    conn = connect(dsn=servers[0].dsn())
+    conn.execute("delete from mdm.aa_job")
+    return conn
+
+
+@pytest.fixture
+def canceller(servers, connect):
+    return connect(dsn=servers[0].dsn(), autocommit=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+def test_open_cancellation_of_a_whole_claim_delays_no_other_job(servers, primary, canceller, monkeypatch, ending):
+    ran = []
+    locked_id, follower_id = (enqueue(primary, "keyed", lock_key=ending) for _ in range(2))
+    cancel_before_flush(monkeypatch, canceller, locked_id)
+    with serving(servers[0].dsn(), {"keyed": lambda job, ctx: ran.append(job.id), KIND: noop}):
+        eventually(lambda: status(primary, locked_id) == "running")
+        other_id = enqueue(primary, KIND)
+        eventually(lambda: status(primary, other_id) == "done")
+        assert ran == []
+        getattr(canceller, ending)()
+        eventually(lambda: status(primary, follower_id) == "done")
+    assert ran == ([follower_id] if ending == "commit" else [locked_id, follower_id])
+    assert job(primary, locked_id)["attempts"] == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", [Mode.SERVE, Mode.DRAIN])
+def test_runner_exits_beside_a_locked_job_and_reports_it(servers, primary, canceller, monkeypatch, caplog, mode):
+    monkeypatch.setattr(confirmation, "DRAIN_SECONDS", 0.1)
+    locked_id = enqueue(primary, "capped")
+    cancel_before_flush(monkeypatch, canceller, locked_id)
+    with serving(servers[0].dsn(), {"capped": noop}, mode=mode, grace_seconds=60) as runner:
+        eventually(lambda: status(primary, locked_id) == "running")
+        if mode is Mode.DRAIN:
+            runner.end()
+    assert runner.error is None
+    [left] = eventually(lambda: said(caplog, "jobs_left_to_recovery"))
+    assert left["job_ids"] == str(locked_id)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("mode", "lock_key", "done"), [(Mode.DRAIN, None, 4), (Mode.DRAIN, "k", 4), (Mode.ONCE, None, 1)]
+)
+def test_claim_that_has_lost_its_jobs_does_not_end_the_run(servers, primary, monkeypatch, mode, lock_key, done):
+    job_ids = [enqueue(primary, "capped", lock_key=lock_key) for _ in range(5)]
+    cancel_before_flush(monkeypatch, primary, job_ids[0])
+    drain(servers[0].dsn(), {"capped": noop}, mode=mode)
+    assert statuses(primary).get("done") == done
+
+
+@pytest.mark.slow
+def test_first_job_with_a_rate_is_released_after_the_standby_has_stalled(servers, connect):
+    primary, standby = servers
+    conn = connect(dsn=primary.dsn(), options="-c synchronous_commit=local")
+    conn.execute("delete from mdm.aa_job")
+    stalled = "select count(*) from mdm.aa_job where claimed_at < now() - interval '1 second'"
+    with serving(primary.dsn(), {"rated": noop}) as runner:
+        eventually(lambda: runner.pool.fetcher._listener.hears)
+        devserver.stop(standby)
+        try:
+            job_id = enqueue(conn, "rated")
+            eventually(lambda: value(conn, stalled))
+        finally:
+            devserver.start(standby.base, options=PRIMARY, port=standby.port)
+        eventually(lambda: status(conn, job_id) == "done")
+    assert job(conn, job_id)["releases"] > 0
 
 
 def is_unflushed(dsn, kind):

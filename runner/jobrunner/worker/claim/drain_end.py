@@ -27,7 +27,7 @@ class DrainEnd:
     def __init__(
         self, config: RunnerConfig, session: Session, schedules: ScheduleTimer, run_schedules: Callable[[], int]
     ) -> None:
-        # The last claim has left some of its parking or sweeping to the next one, so more jobs may turn up.
+        # The last claim has lost jobs, or left some parking or sweeping to the next one, so more jobs may turn up.
         self.is_claim_unfinished = False
         self._config = config
         self._session = session
@@ -40,12 +40,13 @@ class DrainEnd:
 
     def claimed(self, rows: Claimed) -> None:
         """Take note of a claim, in any mode."""
-        if rows:
+        if not rows.is_empty:
             self._rechecks = MAX_RECHECKS
             self._sweep_starts = 0
         elif rows.again == "new sweep":
             self._sweep_starts += 1
-        self.is_claim_unfinished = rows.again == "park" or (rows.again != "" and self._sweep_starts < MAX_SWEEP_STARTS)
+        is_sweeping = rows.again != "" and self._sweep_starts < MAX_SWEEP_STARTS
+        self.is_claim_unfinished = rows.has_lost_jobs or rows.again == "park" or is_sweeping
 
     def check(self) -> bool:
         """Look for more work after an idle runner's empty claim. Returns whether the runner may exit."""

@@ -65,6 +65,8 @@ class FleetRates:
         if not within:
             return {}
         claimed_at = claimed[0].claimed_epoch
+        if not self._lags:  # or a stalled standby, during which other runners have taken tokens too, would seem normal
+            self._lags.append(now - claimed.flush_seconds - claimed_at)
         self._lags.append(now - claimed_at)
         return {kind: claimed_at + min(self._lags) + seconds for kind, seconds in within.items()}
 
