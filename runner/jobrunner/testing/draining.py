@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
 from collections.abc import Awaitable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from inspect import isawaitable
-from typing import Any, Final, LiteralString
+from typing import Any, LiteralString
 
 from jobrunner.client.default import awaited, is_django
 from jobrunner.client.testing_queries import CLAIM, CLAIM_MORE, END_WAIT, SKIP_COOL_DOWNS, SKIP_DELAYS
@@ -23,8 +22,7 @@ from jobrunner.payload.encoding import dump
 from jobrunner.testing.claimed import Claimed, ClaimedCall
 from jobrunner.testing.delays import SkippedDelays
 from jobrunner.testing.lifespans import beside_resources, loop_of_resources, opened, opened_async
-
-in_eager_job: Final = contextvars.ContextVar("in_eager_job", default=False)  # the one variable that a job inherits
+from jobrunner.testing.variables import job_variables
 
 
 class Drain:
@@ -76,7 +74,7 @@ class Drain:
     def _run(self, claimed: list[Claimed]) -> list[Job]:
         while claimed := claimed or self._claim_delayed():
             for call in self._calls(claimed + self._claim_rest_of_call(claimed[0].job)):
-                _job_variables().run(call.run, self._handlers[call.job.job_kind], self._wait_for)
+                job_variables().run(call.run, self._handlers[call.job.job_kind], self._wait_for)
                 with call.committing():
                     call.commit()
                 with self._explaining(call):
@@ -89,7 +87,7 @@ class Drain:
     async def _run_async(self, claiming: Awaitable[list[Claimed]]) -> list[Job]:
         while claimed := await claiming or await self._claim_delayed_async():
             for call in self._calls(claimed + await awaited(self._claim_rest_of_call(claimed[0].job))):
-                await awaited(_job_variables().run(call.run, self._handlers[call.job.job_kind], asyncio.create_task))
+                await awaited(job_variables().run(call.run, self._handlers[call.job.job_kind], asyncio.create_task))
                 with call.committing():
                     await awaited(call.commit())
                 with self._explaining(call):
@@ -230,10 +228,3 @@ class Drain:
                 " roll back the transaction that enqueued it: use a savepoint."
             )
             raise reported from reported.__cause__
-
-
-def _job_variables() -> contextvars.Context:
-    """Return fresh context variables, as a runner gives each job."""
-    variables = contextvars.Context()
-    variables.run(in_eager_job.set, in_eager_job.get())
-    return variables

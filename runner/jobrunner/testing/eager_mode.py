@@ -18,7 +18,8 @@ from jobrunner.job import Context, Handler, Job
 from jobrunner.kind import OBSERVERS, Kind
 from jobrunner.middleware import original_error
 from jobrunner.payload.encoding import dump
-from jobrunner.testing.draining import Drain, in_eager_job
+from jobrunner.testing.draining import Drain
+from jobrunner.testing.variables import in_eager_job
 from jobrunner.util.call_site import call_site
 
 POLL_SECONDS: Final = 0.002
