@@ -11,6 +11,30 @@ $$;
 
 comment on function mdm._celery_kinds() is 'Returns the kinds that can have Celery tasks. Private.';
 
+-- A task or queue may have "::" in its own name, so only the namespace of a recorded application counts as one.
+create or replace function mdm._foreign_celery_kinds(p_namespace text)
+returns text[]
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_namespaces constant text[] := array(
+    select distinct substring(a.name from '^([^:]+)::')
+    from mdm.aa_job_declaration d
+    cross join unnest(d.applications) a (name));
+begin
+  return array(
+    select k.job_kind
+    from mdm._celery_kinds() k
+    left join unnest(c_namespaces) n (name) on n.name = substring(k.job_kind from '^(?:celery:)?([^:]+)::')
+    where n.name is distinct from p_namespace);
+end
+$$;
+
+comment on function mdm._foreign_celery_kinds(text) is
+  'Returns the Celery kinds outside a namespace. NULL stands for the applications that have none. Private.';
+
 -- A kind that was declared for a task's limits stays registered after the limits have gone, but nobody serves it.
 create or replace function mdm._choose_celery_kind(p_candidates jsonb)
 returns mdm.aa_job_kind

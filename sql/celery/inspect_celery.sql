@@ -13,6 +13,7 @@ as $$
 declare
   c_max_scheduled constant int := 10000;
   c_due constant tstzmultirange := mdm._times_until(clock_timestamp());
+  c_foreign constant text[] := mdm._foreign_celery_kinds(p_options ->> 'namespace');
   c_may_claim constant boolean :=
     has_function_privilege(session_user, 'mdm.claim_job(text, text[], uuid[], int, jsonb)', 'execute');
 begin
@@ -27,10 +28,13 @@ begin
           'kinds', (
             select coalesce(jsonb_object_agg(k.job_kind, k.queue), '{}')
             from mdm._celery_kinds() k
-            where k.job_kind = any (r.kinds)))
+            where k.job_kind = any (r.kinds)
+              and k.job_kind <> all (c_foreign)))
         from mdm.job_runners() r
         left join mdm.aa_job_known_runner n on n.runner_id = r.runner_id
-        where r.seen_at is not null;
+        where r.seen_at is not null
+          and ((r.kinds && c_foreign) is not true or exists (
+            select from mdm._celery_kinds() k where k.job_kind = any (r.kinds) and k.job_kind <> all (c_foreign)));
     when 'claimed', 'scheduled' then
       return query
         select jsonb_build_object(
@@ -52,6 +56,7 @@ begin
           select u.* from mdm._unparked_jobs(k.job_kind, mdm._times_since('-infinity') - c_due) u
           where p_question = 'scheduled') j
         where j.payload ? 'task'
+          and k.job_kind <> all (c_foreign)
         limit case when p_question = 'scheduled' then c_max_scheduled end;
     when 'length' then
       return query
@@ -62,6 +67,7 @@ begin
           union all
           select p.payload from mdm._parked_jobs(k.job_kind) p) j
         where k.queue in (p_options ->> 'queue', p_options ->> 'shared_queue')
+          and k.job_kind <> all (c_foreign)
           and (k.queue = p_options ->> 'queue' or j.payload ->> 'queue' = p_options ->> 'queue');
     else
       perform mdm._raise('MJ005', format('invalid p_question %s', coalesce(quote_literal(p_question), 'NULL')), null,
@@ -73,4 +79,4 @@ $$;
 comment on function mdm.inspect_celery(text, jsonb) is
   'Answers Celery''s inspect for jobrunner.celery. p_question is runners, claimed, scheduled (up to 10,000 tasks), or '
   'length, which counts the due tasks of the option queue, also in the kinds of shared_queue. Raises MJ005 for any '
-  'other.';
+  'other. The answer covers the applications in the option namespace, by default those that have none.';

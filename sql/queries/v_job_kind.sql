@@ -12,7 +12,8 @@ select k.job_kind, k.description, k.priority, k.max_attempts, k.base_delay, k.ma
   k.max_running_per_tenant, k.max_rate, k.max_rate_per_tenant, k.strict_order, k.warn_after, k.queue, k.bulk_size,
   k.expires_after, k.on_death, k.react_to_cancel, k.shared_limit, k.burst as kind_burst, k.burst_per_tenant,
   k.max_running_per_lock_key, k.job_kind in (select d.job_kind from mdm.aa_job_declaration d) as is_declared,
-  k.max_rate_per_lock_key, k.burst_per_lock_key, k.idempotent
+  k.max_rate_per_lock_key, k.burst_per_lock_key, k.idempotent,
+  coalesce((select d.applications from mdm.aa_job_declaration d where d.job_kind = k.job_kind), '{}') as applications
 from mdm.aa_job_kind k
 where mdm.require_isolation()
 order by k.job_kind;
@@ -60,3 +61,5 @@ comment on column mdm.v_job_kind.max_rate_per_lock_key is 'Rate limit per lock k
 comment on column mdm.v_job_kind.burst_per_lock_key is 'Like burst, for max_rate_per_lock_key.';
 comment on column mdm.v_job_kind.idempotent is
   'Whether the jobs of a runner that is gone return early, whatever their stale_ttl, lock key or limit.';
+comment on column mdm.v_job_kind.applications is
+  'The Celery applications that declare the kind. The first one has registered it most recently.';

@@ -285,6 +285,7 @@ set mdm.objects_of_engine = '
   routine _flow 2 text timestamptz;
   routine _follow_successors 2 _int8 int8;
   routine _following_run 2 aa_job_schedule timestamptz;
+  routine _foreign_celery_kinds 1 text;
   routine _forget_scan 1 text;
   routine _form_problem 3 text text text;
   routine _free_kind_slots 1 _limit;
@@ -829,6 +830,7 @@ set mdm.objects_of_engine = '
   routine declare_job_kind 1 text jsonb jsonb text uuid;
   routine declare_shared_limit 1 text jsonb text uuid;
   routine delete_values 1 _text;
+  routine describe_application 2 text _text jsonb;
   routine describe_handler 3 text text int4;
   routine discard_job 1 int8 text uuid;
   routine discard_jobs 1 jsonb int4 bool text uuid;

@@ -20,10 +20,12 @@ from runnerkit import drain
 class Shop:
     """The application logs in as a worker, because its tasks run in this process."""
 
-    def __init__(self, dsn: str, login: str = "test_mdm_worker", own_dsn: str = "", **options: Any) -> None:
+    def __init__(
+        self, dsn: str, login: str = "test_mdm_worker", own_dsn: str = "", name: str = "shop", **options: Any
+    ) -> None:
         self.dsn = dsn
         self.login_dsn = make_conninfo(dsn, user=login)
-        self.app = Celery("shop", set_as_current=False)
+        self.app = Celery(name, set_as_current=False)
         self.jobs = attach(self.app, dsn=own_dsn or self.login_dsn, **options)
         self.conf = self.app.conf
 

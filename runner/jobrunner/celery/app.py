@@ -18,6 +18,7 @@ from jobrunner.celery.chords import Chords
 from jobrunner.celery.connections import Connections
 from jobrunner.celery.control import Control
 from jobrunner.celery.db import Database
+from jobrunner.celery.namespaces import Application, application_name, checked_namespace
 from jobrunner.celery.process import Process
 from jobrunner.celery.publishing import Publisher
 from jobrunner.celery.routing import OTHER_QUEUES, Routing, serve_queues
@@ -34,7 +35,14 @@ from jobrunner.worker.config import RunnerConfig
 JOBS_ATTRIBUTE: Final = "_jobrunner_jobs"
 
 
-def attach(app: Any, *, connection: Callable[[], Any] | None = None, dsn: Any = None, beat: bool | None = None) -> Jobs:
+def attach(
+    app: Any,
+    *,
+    connection: Callable[[], Any] | None = None,
+    dsn: Any = None,
+    beat: bool | None = None,
+    namespace: str | None = None,
+) -> Jobs:
     """Store the tasks of a Celery application as jobs, and return the `Jobs` that runs them.
 
     Call it in every process that sends or runs tasks. It neither reads the configuration nor connects, so it can
@@ -48,10 +56,12 @@ def attach(app: Any, *, connection: Callable[[], Any] | None = None, dsn: Any = 
             default is Django's database. A runner uses its own database.
         beat: Whether runners send the entries of `beat_schedule`. By default they do, unless the application has
             another `beat_scheduler` or django-celery-beat.
+        namespace: Keeps its tasks, queues and periodic tasks apart from those of other Celery applications in the
+            database. It becomes part of the names of their kinds, so changing it leaves waiting tasks behind.
 
     Raises:
         TypeError: `app` is not a Celery application, or `connection` is not a function.
-        ValueError: The application is attached already.
+        ValueError: The application is attached already, or `namespace` is invalid.
         UsageError: This version of Celery is not supported.
 
     Example:
@@ -61,7 +71,7 @@ def attach(app: Any, *, connection: Callable[[], Any] | None = None, dsn: Any = 
     internals.require_supported(app)
     if JOBS_ATTRIBUTE in vars(app):
         raise ValueError("this Celery application is attached already: call attach once, and import its result")
-    jobs = CeleryJobs(app, connection, dsn, beat)
+    jobs = CeleryJobs(app, connection, dsn, beat, checked_namespace(namespace))
     vars(app)[JOBS_ATTRIBUTE] = jobs
     PROJECT_JOBS[id(jobs)] = jobs
     ATTACHED[str(app.main)] = app
@@ -106,22 +116,24 @@ class CeleryKind(Kind[..., Any]):
 class CeleryJobs(Jobs):
     """A `Jobs` that gets its Celery kinds when it is first read, because the tasks are defined after `attach`."""
 
-    def __init__(self, app: Any, connection: Callable[[], Any] | None, dsn: Any, beat_is_ours: bool | None) -> None:
+    def __init__(
+        self, app: Any, connection: Callable[[], Any] | None, dsn: Any, beat_is_ours: bool | None, namespace: str | None
+    ) -> None:
         super().__init__(connection=connection)
         self._app = app
         self._beat = beat_is_ours
         self._connections = Connections(dsn, connection)
         database = Database(self._connections)
         chords = Chords(app, database)
-        self._routing = Routing(app)
+        self._routing = Routing(app, namespace)
         publisher = Publisher(app, database, self._routing, chords, self._loaded_kinds)
         self._executor = Executor(app, database, publisher, chords)
         self._process = Process(app, self._connections, sends_beat=partial(beat.is_ours, app, beat_is_ours))
         self._celery_kinds: set[str] = set()
         self._loaded_tasks: int | None = None
-        queue_length = partial(inspection.queue_length, database)
+        queue_length = partial(inspection.queue_length, database, namespace)
         self._restore_app = internals.save_state(app)
-        internals.replace_broker(app, publisher.publish, Control(app, database), queue_length)
+        internals.replace_broker(app, publisher.publish, Control(app, database, namespace), queue_length)
         internals.mark_routed_calls(app)
         check_backend = partial(leftovers.check_result_backend, app)
         make_backend = partial(Backend, app, database, chords)
@@ -187,16 +199,20 @@ class CeleryJobs(Jobs):
                 raise UsageError(f"the Celery tasks cannot be imported: {found.text}: see {found.where}") from error
         if self._loaded_tasks == len(app.tasks):
             return
-        entries = beat.entries(app) if beat.is_ours(app, self._beat) else []
-        for name, prefix, settings in self._routing.kinds(entry.options.get("queue") for entry in entries):
+        namespace = self._routing.namespace
+        entries = beat.entries(app, namespace) if beat.is_ours(app, self._beat) else []
+        for name, task_name, settings in self._routing.kinds(entry.options.get("queue") for entry in entries):
             kind = self._add(name, self._run_task, settings)
-            set_traits(kind, Traits(retired_kinds=beat.retired_kinds(entries)))
+            set_traits(kind, Traits(retired_kinds=beat.retired_kinds(entries, namespace)))
             if settings["queue"] == OTHER_QUEUES:
-                set_traits(kind, Traits(serve_queues=partial(serve_queues, name, prefix)))
+                set_traits(kind, Traits(serve_queues=partial(serve_queues, name, namespace, task_name)))
         for entry in entries:
             send = partial(beat.send, app, self._connections, entry)
             settings = {"queue": beat.QUEUE, "priority": beat.PRIORITY, "description": f"Sends {entry.task}"}
             set_traits(self._add(entry.kind, send, settings, entry.schedule), Traits(joins_any_queue=True))
+        application = Application(application_name(app, namespace), frozenset(self._celery_kinds))
+        for name in application.kinds:
+            set_traits(self._kinds[name], Traits(application=application))
         self._loaded_tasks = len(app.tasks)
 
     def _run_task(self, job: Job, ctx: Context) -> Any:

@@ -15,6 +15,7 @@ from celery.beat import BeatLazyFunc
 
 from jobrunner.celery.connections import Connections
 from jobrunner.celery.messages import Message
+from jobrunner.celery.namespaces import qualified
 from jobrunner.celery.publishing import SENT_AT
 from jobrunner.celery.routing import kind_name
 from jobrunner.errors import UsageError
@@ -23,7 +24,6 @@ from jobrunner.settings import schedule
 
 DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
 CLEANUP: Final = "celery.backend_cleanup"
-CLEANUP_KIND: Final = f"beat:{CLEANUP}"
 BEAT_HEADER: Final = "celery_beat_task"
 # The jobs that send periodic tasks stand in for `celery beat`, so they share no queue or backlog with any task.
 QUEUE: Final = "celery.beat"
@@ -61,15 +61,19 @@ def _scheduler(app: Any) -> str:
     return str(app.conf.beat_scheduler)
 
 
-def entries(app: Any) -> list[Entry]:
+def entries(app: Any, namespace: str | None) -> list[Entry]:
     """Return the application's periodic tasks, without those that `check` refuses."""
     found = []
     for name, entry in _given(app).items():
         with suppress(UsageError):
             when = _schedule_of(app, name, entry["schedule"])
             arguments = (entry.get("args") or (), entry.get("kwargs") or {}, entry.get("options") or {})
-            found.append(Entry(kind_name(f"beat:{name}"), when, entry["task"], *arguments))
+            found.append(Entry(_kind_of(namespace, name), when, entry["task"], *arguments))
     return found
+
+
+def _kind_of(namespace: str | None, name: str) -> str:
+    return kind_name(f"beat:{qualified(namespace, name)}")
 
 
 def check(app: Any) -> None:
@@ -86,9 +90,10 @@ def _given(app: Any) -> dict[str, Any]:
     return given
 
 
-def retired_kinds(declared: Collection[Entry]) -> tuple[str, ...]:
+def retired_kinds(declared: Collection[Entry], namespace: str | None) -> tuple[str, ...]:
     """Return the cleanup's kind if it is not declared. Nobody wrote its entry, so nobody would drop its schedule."""
-    return () if any(entry.kind == CLEANUP_KIND for entry in declared) else (CLEANUP_KIND,)
+    cleanup = _kind_of(namespace, CLEANUP)
+    return () if any(entry.kind == cleanup for entry in declared) else (cleanup,)
 
 
 def is_unwanted_cleanup(app: Any, chosen: bool | None, message: Message) -> bool:

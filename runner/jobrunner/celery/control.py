@@ -37,9 +37,10 @@ class Revocation(NamedTuple):
 class Control(control.Control):
     """`app.control`."""
 
-    def __init__(self, app: Any, database: Database) -> None:
+    def __init__(self, app: Any, database: Database, namespace: str | None) -> None:
         self.app = app  # the base class would read the configuration, for a mailbox that we do not need
         self._database = database
+        self._namespace = namespace
 
     @property
     def mailbox(self) -> NoReturn:
@@ -60,7 +61,8 @@ class Control(control.Control):
     ) -> Any:
         arguments = {**(arguments or {}), **options}
         if command in inspection.QUESTIONS:
-            replies = inspection.answer(self.app, self._database, command, arguments, destination)[: limit or None]
+            replies = inspection.answer(self.app, self._database, self._namespace, command, arguments, destination)
+            replies = replies[: limit or None]
         elif command == "revoke":
             revoked = [str(each) for each in maybe_list(arguments["task_id"]) or ()]
             with self._database.connections.many_writes():

@@ -13,6 +13,7 @@ from kombu.utils.functional import maybe_list
 
 from jobrunner.celery import internals, messages
 from jobrunner.celery.db import Database
+from jobrunner.celery.namespaces import qualified
 from jobrunner.celery.routing import OTHER_QUEUES
 from jobrunner.errors import PermanentError
 from jobrunner.logs import event
@@ -23,36 +24,40 @@ MOST_SCHEDULED: Final = 10_000  # where mdm.inspect_celery stops
 Row = Mapping[str, Any]
 
 
-def answer(app: Any, database: Database, question: str, arguments: Row, destination: Any) -> list[dict[str, Any]]:
+def answer(
+    app: Any, database: Database, namespace: str | None, question: str, arguments: Row, destination: Any
+) -> list[dict[str, Any]]:
     """Return the reply of each worker, or of those in `destination`, whose hosts alone count."""
     hosts = defaultdict(list)
-    for runner in sorted(database.inspect("runners"), key=lambda each: each["runner_id"]):
+    for runner in sorted(database.inspect("runners", namespace=namespace), key=lambda each: each["runner_id"]):
         hosts[_host(runner)].append(runner)
     tasks = defaultdict(list)
     if question in ("active", "reserved", "query_task"):
-        for task in database.inspect("claimed"):
+        for task in database.inspect("claimed", namespace=namespace):
             tasks[_host(task)].append({**task, "state": "active" if task["started_at"] else "reserved"})
     if question in ("scheduled", "query_task"):  # no worker holds these, so each goes to the first that could run it
         serving = {kind: host for host in reversed(hosts) for runner in hosts[host] for kind in runner["kinds"]}
-        scheduled = database.inspect("scheduled")
+        scheduled = database.inspect("scheduled", namespace=namespace)
         if len(scheduled) >= MOST_SCHEDULED:
             event(logging.WARNING, "celery_inspect_cut_short", question=question, tasks=len(scheduled))
         for task in scheduled:
             tasks[serving.get(task["job_kind"], "")].append({**task, "state": "scheduled"})
     names = maybe_list(destination) or [f"celery@{host}" for host in hosts]
     return [
-        {name: _reply(app, question, arguments, name, hosts[host], tasks[host])}
+        {name: _reply(app, namespace, question, arguments, name, hosts[host], tasks[host])}
         for name in names
         if (host := name.rpartition("@")[2]) in hosts
     ]
 
 
-def queue_length(database: Database, queue: str) -> int:
+def queue_length(database: Database, namespace: str | None, queue: str) -> int:
     """Count the tasks that are due in a queue."""
-    return int(database.inspect("length", queue=queue, shared_queue=OTHER_QUEUES)[0]["length"])
+    return int(database.inspect("length", namespace=namespace, queue=queue, shared_queue=OTHER_QUEUES)[0]["length"])
 
 
-def _reply(app: Any, question: str, arguments: Row, name: str, runners: list[Any], tasks: list[Any]) -> Any:
+def _reply(
+    app: Any, namespace: str | None, question: str, arguments: Row, name: str, runners: list[Any], tasks: list[Any]
+) -> Any:
     kinds = {kind: queue for runner in runners for kind, queue in runner["kinds"].items() if queue != OTHER_QUEUES}
     if question == "ping":
         return {"ok": "pong"}
@@ -64,7 +69,8 @@ def _reply(app: Any, question: str, arguments: Row, name: str, runners: list[Any
     if question == "active_queues":
         return [_queue(app, queue).as_dict(recurse=True) for queue in sorted(set(filter(None, kinds.values())))]
     if question == "registered":
-        return sorted(kind for kind in kinds if ":" not in kind)
+        names = [kind.removeprefix(qualified(namespace, "")) for kind in kinds]
+        return sorted(each for each in names if ":" not in each)
     if question == "query_task":
         tasks = [task for task in tasks if task["payload"].get("id") in maybe_list(arguments["ids"])]
     requests = list(_requests(app, name, tasks, is_safe=bool(arguments.get("safe"))))

@@ -24,6 +24,7 @@ from jobrunner.celery.connections import is_outage
 from jobrunner.celery.current import Phase, Run, current_run, inherited_tenant
 from jobrunner.celery.db import ENQUEUE, Database
 from jobrunner.celery.messages import MESSAGE_KEY, Message, Outgoing, is_built_in, signature_options, task_ids
+from jobrunner.celery.namespaces import checked_namespace
 from jobrunner.celery.routing import Routing, attribute
 from jobrunner.client.server_error import server_error
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND, UsageError
@@ -34,7 +35,7 @@ from jobrunner.payload.encoding import dump
 from jobrunner.settings import Options, columns
 
 # An idempotency key is missing because a task that it swallowed would leave its result pending forever.
-JOB_OPTIONS: Final = ("lock_key", "tenant_id", "context", "transactional")
+JOB_OPTIONS: Final = ("lock_key", "tenant_id", "context", "transactional", "namespace")
 POLICY_OPTIONS: Final = ("max_retries", "interval_start", "interval_step", "interval_max")
 REMEMBERED_TASKS: Final = 10_000
 SENT_AT: Final = "jobrunner_sent_at"  # an option of periodic tasks: they take the place in their queue of this time
@@ -88,8 +89,9 @@ class Publisher:
         queue = self._routing.queue_of(exchange, routing_key)
         is_routed = options.pop(internals.IS_ROUTED, False)
         sent_at = options.pop(SENT_AT, None)
-        kinds = self._routing.candidates(headers["task"], queue, is_routed=is_routed)
         job_options = self._job_options(headers["task"], body, options.pop("job_options", None), is_retry=is_retry)
+        namespace = checked_namespace(job_options.pop("namespace", self._routing.namespace))
+        kinds = self._routing.candidates(headers["task"], queue, namespace, is_routed=is_routed)
         may_join = job_options.pop("transactional", True)
         if body[2].get("chord") and headers.get("group"):
             values += self._chords.values_of_member(headers["group"], may_join=may_join)

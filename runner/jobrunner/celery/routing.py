@@ -21,6 +21,7 @@ from celery.utils.time import rate
 from jobrunner.app import QUEUE_NAME
 from jobrunner.celery import internals
 from jobrunner.celery.messages import MESSAGE_KEY, is_built_in
+from jobrunner.celery.namespaces import qualified
 from jobrunner.errors import Snooze, UsageError
 from jobrunner.job import Context, Handler, Job, QueuePlace, Traits, set_traits, traits_of
 from jobrunner.logs import event
@@ -53,6 +54,13 @@ def kind_name(text: str) -> str:
     return f"{'' if re.match('[A-Za-z_]', allowed) else '_'}{allowed}-{sha256(text.encode()).hexdigest()[:8]}"
 
 
+def _kind_in_queue(namespace: str | None, task_name: str | None, queue: str) -> str:
+    """Name the kind that a task with limits has in a further queue or, without a task, the one that all tasks share."""
+    if task_name is None:
+        return kind_name(f"celery:{qualified(namespace, queue)}")
+    return kind_name(f"{qualified(namespace, task_name)}:{queue}")
+
+
 def attribute(task: Any, name: str) -> Any:
     """Read an attribute of a task. A function among them is returned as it was given, not as a method."""
     value = inspect.getattr_static(task, name, None)
@@ -62,28 +70,31 @@ def attribute(task: Any, name: str) -> Any:
 class Routing:
     """Names the kinds that a runner registers, and those among which the database chooses for a call."""
 
-    def __init__(self, app: Any) -> None:
+    def __init__(self, app: Any, namespace: str | None) -> None:
+        self.namespace = namespace
         self._app = app
         self._homes: dict[str, str] = {}
 
-    def candidates(self, task_name: str, queue: str, *, is_routed: bool) -> list[dict[str, str]]:
+    def candidates(self, task_name: str, queue: str, namespace: str | None, *, is_routed: bool) -> list[dict[str, str]]:
         """Return the kinds that could take a call, the best first, as mdm._choose_celery_kind reads them.
 
         Unless the sender has chosen the queue, the task's own kind takes the call in whichever queue it is registered.
         """
-        shared = [{"kind": kind_name(f"celery:{each}")} for each in (queue, OTHER_QUEUES)]
+        shared = [{"kind": _kind_in_queue(namespace, None, each)} for each in (queue, OTHER_QUEUES)]
         if is_built_in(task_name):
             return shared
-        task = self._app.tasks.get(task_name)
-        own = kind_name(task_name)
+        task = self._app.tasks.get(task_name) if namespace == self.namespace else None
+        own = kind_name(qualified(namespace, task_name))
         is_chosen = is_routed or queue != self._home_of(task_name)
         home = {"kind": own, "queue": queue} if is_chosen else {"kind": own}
-        limited = [{"kind": kind_name(f"{task_name}:{each}"), "declared_like": own} for each in (queue, OTHER_QUEUES)]
+        limited = [
+            {"kind": _kind_in_queue(namespace, task_name, each), "declared_like": own} for each in (queue, OTHER_QUEUES)
+        ]
         has_limits = task is not None and bool(self._settings_of(task))  # they must not be lost for want of `migrate`
         return [home, *limited, *([] if has_limits else shared)]
 
-    def kinds(self, more_queues: Iterable[Any]) -> Iterator[tuple[str, str, dict[str, Any]]]:
-        """Yield the kinds to register, each with the prefix of its relatives and its settings. Raises UsageError."""
+    def kinds(self, more_queues: Iterable[Any]) -> Iterator[tuple[str, str | None, dict[str, Any]]]:
+        """Yield the kinds to register, each with its task (None if shared) and its settings. Raises UsageError."""
         tasks = {name: task for name, task in sorted(self._app.tasks.items()) if not is_built_in(name)}
         named = [*internals.configured_queues(self._app), *map(self._home_of, tasks), *filter(None, more_queues)]
         queues = sorted({getattr(queue, "name", queue) for queue in named})
@@ -92,12 +103,14 @@ class Routing:
         for queue in queues:
             if not QUEUE_NAME.fullmatch(queue):
                 raise UsageError(f"the queue {queue!r} has a space or comma, which --queues cannot express: rename it")
-            yield kind_name(f"celery:{queue}"), "celery", _in_queue(queue, _description(queue))
+            yield _kind_in_queue(self.namespace, None, queue), None, _in_queue(queue, _description(queue))
         for name, task in tasks.items():
             settings = self._settings_of(task)
             home = self._home_of(name)
+            own = kind_name(qualified(self.namespace, name))
             for queue in queues if settings else [home]:
-                yield kind_name(name if queue == home else f"{name}:{queue}"), name, _in_queue(queue, settings)
+                kind = own if queue == home else _kind_in_queue(self.namespace, name, queue)
+                yield kind, name, _in_queue(queue, settings)
 
     def queue_of(self, exchange: Any, routing_key: str | None) -> str:
         """Return the one queue that a broker would deliver to. Raises UsageError if there is none, or several."""
@@ -161,7 +174,9 @@ def place_of_queue(app: Any, queue: str, selected: Sequence[str]) -> QueuePlace:
     return QueuePlace(ranked[0], ranked.index(queue), priority)
 
 
-def serve_queues(kind: str, prefix: str, handler: Handler, queues: Collection[str]) -> dict[str, Handler]:
+def serve_queues(
+    kind: str, namespace: str | None, task_name: str | None, handler: Handler, queues: Collection[str]
+) -> dict[str, Handler]:
     """Return the handlers with which a kind of OTHER_QUEUES serves some queues that the application does not declare.
 
     Each queue gets a kind of its own if the runner may register one. Until then, its tasks wait among the others.
@@ -178,7 +193,7 @@ def serve_queues(kind: str, prefix: str, handler: Handler, queues: Collection[st
     for queue in queues:
         own = functools.wraps(handler)(functools.partial(handler))
         set_traits(own, Traits(kind_queue=queue, is_optional=True))
-        if prefix == "celery":
+        if task_name is None:
             set_traits(own, Traits(kind_settings={**(traits_of(handler).kind_settings or {}), **_description(queue)}))
             event(
                 logging.WARNING,
@@ -186,7 +201,7 @@ def serve_queues(kind: str, prefix: str, handler: Handler, queues: Collection[st
                 queue=queue,
                 remedy="check the name, or add it to task_queues",
             )
-        found[kind_name(f"{prefix}:{queue}")] = own
+        found[_kind_in_queue(namespace, task_name, queue)] = own
     return found
 
 

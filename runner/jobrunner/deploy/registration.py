@@ -24,6 +24,7 @@ from jobrunner.db.queries.registration import (
     refused_reactions,
 )
 from jobrunner.db.session import Session
+from jobrunner.deploy.applications import OtherApplications, record_applications
 from jobrunner.errors import NOT_ALLOWED, UsageError
 from jobrunner.job import traits_of
 from jobrunner.launcher import reworded
@@ -40,11 +41,13 @@ MESSAGES: Final = {
     "schedule_dropped": "its schedule was dropped: `jobrunner kinds --register --overwrite` restores it",
     "schedule_name_taken": "not scheduled, because a schedule of jobs.schedules has its name: drop that one, and run"
     " `jobrunner kinds --register --overwrite`",
+    "shared": "{value}, another Celery application, declares it too, so they take each other's jobs: unless that is a"
+    " former name of this one, pass namespace= to attach()",
     "superseded": "not applied, because newer code has registered it: to roll back, run `jobrunner kinds --register`",
     "unannotated": "{value}, its on_death handler, will get a dict: annotate it with `dead: DeadJob`, or with"
     " `dead: dict` to keep the dict",
 }
-WARNINGS: Final = ("superseded", "schedule_name_taken", "left_behind", "unannotated")
+WARNINGS: Final = ("superseded", "schedule_name_taken", "left_behind", "unannotated", "shared")
 
 
 class Registered(NamedTuple):
@@ -90,8 +93,9 @@ def register(
         dsn = checked_dsn(database, "the DSN") if isinstance(database, str) else database
         with closing(Session(detect(Target(dsn)), "register")) as session:
             return register(session, handlers, mode=mode, known=known)
-    declared = _declare(database, handlers, mode)
-    return declared + _refused(database, handlers) + _orphans(database, [*handlers, *known]) if declared else []
+    declared, others = _declare(database, handlers, mode)
+    handled = [*handlers, *known, *others.separate_kinds]
+    return declared + _refused(database, handlers) + _orphans(database, handled) if declared else []
 
 
 def register_at_start(
@@ -101,7 +105,7 @@ def register_at_start(
     if not session.run(may_register()):
         return
     try:
-        declared = _declare(session, handlers, mode)
+        declared, others = _declare(session, handlers, mode)
     except psycopg.Error as error:
         if error.sqlstate == NOT_ALLOWED:  # the login is bound to tenants; the runner warns of missing kinds
             return
@@ -111,11 +115,13 @@ def register_at_start(
     if declared:
         for kind, outcome in _refused(session, handlers):
             event(logging.WARNING, "kind_settings", job_kind=kind, outcome=outcome)
-        for kind, outcome in _orphans(session, [*handlers, *known]):
+        for kind, outcome in _orphans(session, [*handlers, *known, *others.separate_kinds]):
             event(logging.WARNING, "schedule_without_handler", job_kind=kind, outcome=outcome)
 
 
-def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> list[Registered]:
+def _declare(
+    session: Session, handlers: Mapping[str, object], mode: Mode
+) -> tuple[list[Registered], OtherApplications]:
     found: list[Registered] = []
     for limit in _shared_limits(handlers):
         rows = session.run(declare_shared_limit(name=limit.name, settings=limit.settings, mode=mode))
@@ -134,12 +140,24 @@ def _declare(session: Session, handlers: Mapping[str, object], mode: Mode) -> li
         if traits.unannotated_on_death:
             rows = [*rows, ("unannotated", None, traits.unannotated_on_death)]
         found.append(Registered(kind, _in_words(rows, declared)))
-    return found + _retire(session, handlers, mode)
+    others = record_applications(session, handlers, may_be_old=mode == "start")
+    found = [_with_clash(entry, others) for entry in found]
+    return found + _retire(session, handlers, mode, others), others
 
 
-def _retire(session: Session, handlers: Mapping[str, object], mode: Mode) -> list[Registered]:
+def _with_clash(entry: Registered, others: OtherApplications) -> Registered:
+    if entry.kind not in others.taken_over:
+        return entry
+    warning = MESSAGES["shared"].format(value=others.taken_over[entry.kind])
+    return Registered(entry.kind, warning if entry.outcome == "unchanged" else f"{warning}; {entry.outcome}")
+
+
+def _retire(
+    session: Session, handlers: Mapping[str, object], mode: Mode, others: OtherApplications
+) -> list[Registered]:
     """End the scheduled work that an integration has declared by itself, and no longer does."""
-    kinds = {kind for handler in handlers.values() for kind in traits_of(handler).retired_kinds} - handlers.keys()
+    kinds = {kind for handler in handlers.values() for kind in traits_of(handler).retired_kinds}
+    kinds -= handlers.keys() | others.kinds
     found: list[Registered] = []
     for kind in [each.job_kind for each in session.run(job_kind_settings(kinds=list(kinds)))] if kinds else []:
         # Unlike drop_schedule, a declaration keeps an old runner from restoring the schedule when it restarts.

@@ -73,10 +73,10 @@ def show_registered(found: Sequence[registration.Registered], *, as_json: bool) 
     if as_json:
         show_json([each._asdict() for each in others] + [{"shared_limit": a, "outcome": b} for a, b in limits])
         return
-    show(registration.Registered._fields, others)
+    show(registration.Registered._fields, others, cut=None)  # an outcome may end in a remedy
     if limits:
         print()
-        show(("shared limit", "outcome"), limits)
+        show(("shared limit", "outcome"), limits, cut=None)
 
 
 def _traits(session: Session) -> dict[str, tuple[str, str]]:

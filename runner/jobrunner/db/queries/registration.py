@@ -42,6 +42,17 @@ def describe_handler(*, job_kind: str, queue: str | None, bulk_size: int | None)
     return function_call("describe_handler", nothing, job_kind=job_kind, queue=queue, bulk_size=bulk_size)
 
 
+def describe_application(*, name: str, kinds: Iterable[str], replaces: Iterable[str]) -> Call[None]:
+    """Record that an application declares these kinds, in place of all that is recorded for `replaces`."""
+    options = Jsonb({"replaces": list(replaces)})
+    return function_call("describe_application", nothing, name=name, kinds=list(kinds), options=options)
+
+
+def applications_by_kind() -> Call[dict[str, list[str]]]:
+    """Return the applications that declare each kind, the most recent first."""
+    return Call("select k.job_kind, k.applications from mdm.v_job_kind k where cardinality(k.applications) > 0", dict)
+
+
 def refused_reactions(*, kinds: Iterable[str]) -> Call[Rows]:
     """Return those of these kinds whose on_death names a missing or disabled kind, each with that name."""
     return Call(

@@ -1,0 +1,7 @@
+"""The applications that declare a kind."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]
