@@ -6,7 +6,7 @@ import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Any, Final
 
@@ -111,13 +111,23 @@ def send(app: Any, connections: Connections, entry: Entry, job: Job, ctx: Contex
     args = [_evaluated(each) for each in entry.args]
     kwargs = {name: _evaluated(each) for name, each in entry.kwargs.items()}
     options = {**entry.options, "headers": {**entry.options.get("headers", {}), BEAT_HEADER: True}}
-    options[SENT_AT] = job.available_at.isoformat()  # this job may have waited for a free process
+    scheduled_at = _scheduled_time(job)  # this job may have waited for a free process, or been retried
+    options[SENT_AT] = scheduled_at.isoformat()
     if isinstance(options.get("expires"), int | float):
-        options["expires"] = job.available_at + timedelta(seconds=options["expires"])
+        options["expires"] = scheduled_at + timedelta(seconds=options["expires"])
     if job.tenant_id:  # a login that is bound to a tenant can enqueue this kind too
         options["job_options"] = {**options.get("job_options", {}), "tenant_id": job.tenant_id}
     with connections.pinned(ctx.connection()):
         app.signature(entry.task).apply_async(args, kwargs, **options)
+
+
+def _scheduled_time(job: Job) -> datetime:
+    """A retry or replay moves `available_at`, but the key of a scheduled job ends in its time."""
+    name, _, time = (job.idempotency_key or "").rpartition("@")
+    if name and time.endswith("Z"):
+        with suppress(ValueError):
+            return min(datetime.fromisoformat(time), job.available_at)
+    return job.available_at if job.last_error is None else min(job.created_at, job.available_at)  # a manual run
 
 
 def _evaluated(value: Any) -> Any:
