@@ -157,8 +157,8 @@ class _Forwarder(logging.Handler):
         _with_fields_in_message(record)
         root = logging.getLogger()
         for handler in root.handlers:
-            on_stderr = getattr(handler, "stream", None) in (sys.stderr, sys.__stderr__)
-            if not on_stderr and handler not in logger.handlers and record.levelno >= max(root.level, handler.level):
+            is_repeat = _is_on_stderr(handler) or handler in logger.handlers
+            if not is_repeat and record.levelno >= max(root.level, handler.level):
                 handler.handle(record)
         return True
 
@@ -298,17 +298,30 @@ def guarded() -> Iterator[None]:
 def _repair() -> None:
     """Nothing announces a new configuration, so each line checks for one."""
     for own, level in _guarded[-1:]:
-        if logger.disabled or logger.handlers[: len(own)] != own:
+        if (
+            logger.disabled
+            or logger.handlers[: len(own)] != own
+            or any(map(_is_on_stderr, logger.handlers[len(own) :]))
+        ):
             _attach(own, level)
 
 
 def _attach(own: Sequence[logging.Handler], level: int) -> None:
     """Put the runner's handlers before the application's, and undo what dictConfig does to existing loggers."""
-    logger.handlers = [*own, *(each for each in logger.handlers if not _is_own(each))]
+    logger.handlers = [*own, *(each for each in logger.handlers if not _is_own(each) and not _is_on_stderr(each))]
     logger.setLevel(level)
     logger.propagate = False
     logger.disabled = False
-    logging.getLogger(HANDLER_LOGGER).disabled = False
+    of_jobs = logging.getLogger(HANDLER_LOGGER)
+    of_jobs.disabled = False
+    if of_jobs.propagate:
+        of_jobs.handlers = [each for each in of_jobs.handlers if not _is_on_stderr(each)]
+
+
+def _is_on_stderr(handler: logging.Handler) -> bool:
+    """If so, it would repeat each of the runner's own lines."""
+    stream = getattr(handler, "stream", None)
+    return stream is not None and stream in (sys.stderr, sys.__stderr__)
 
 
 def _is_own(handler: logging.Handler) -> bool:
