@@ -29,6 +29,11 @@ def plural(count: int, noun: str, estimated: bool = False) -> str:
     return f"{number(count, estimated)} {noun}{'' if count == 1 else 's'}"
 
 
+def keep_end(name: str, length: int) -> str:
+    """Shorten a dotted name from its start, because the names of one module differ only at their end."""
+    return name if len(name) <= length else f"…{name[1 - length :]}"
+
+
 def timestamp(at: datetime) -> str:
     """Format a time in UTC."""
     return f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"

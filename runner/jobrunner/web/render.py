@@ -46,6 +46,7 @@ _pages.filters |= {
     "ago": ago,
     "duration": duration,
     "indent_json": formats.indent_json,
+    "keep_end": formats.keep_end,
     "number": formats.number,
     "plural": formats.plural,
     "process": process,
