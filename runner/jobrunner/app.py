@@ -22,7 +22,7 @@ from jobrunner.client.queries import COUNTS, ENQUEUE_BATCH, PUT_SIGNAL, SEND_SIG
 from jobrunner.client.transaction import ENQUEUE_MANY, query
 from jobrunner.context import Signal
 from jobrunner.job import Handler
-from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule, Shared, observed, send_jobs
+from jobrunner.kind import Asynchronous, BatchCallback, Kind, P, Q, R, Schedule, Shared, name_of, observed, send_jobs
 from jobrunner.middleware import Call, Errors, hook_of
 from jobrunner.payload.encoding import dump
 from jobrunner.selection import DEFAULT_QUEUE, choose
@@ -622,10 +622,12 @@ class Jobs(Mapping[str, Handler]):
         return observed(transaction, lambda: retry(transaction, job_id, tenant_id, reason), self._kinds.values())
 
     @overload
-    def counts(self, transaction: Asynchronous, *, kind: str | None = None) -> Coroutine[Any, Any, JobCounts]: ...
+    def counts(
+        self, transaction: Asynchronous, *, kind: Kind[..., Any] | str | None = None
+    ) -> Coroutine[Any, Any, JobCounts]: ...
     @overload
-    def counts(self, transaction: object = None, *, kind: str | None = None) -> JobCounts: ...
-    def counts(self, transaction: Any = None, *, kind: str | None = None) -> Any:
+    def counts(self, transaction: object = None, *, kind: Kind[..., Any] | str | None = None) -> JobCounts: ...
+    def counts(self, transaction: Any = None, *, kind: Kind[..., Any] | str | None = None) -> Any:
         """Count the unfinished and dead jobs of these handlers, and all live runners. Return `JobCounts`.
 
         The counts are exact, so a long queue takes longer. The login must own the schema, or have `mdm_monitor`,
@@ -633,13 +635,14 @@ class Jobs(Mapping[str, Handler]):
 
         Args:
             transaction: The connection or session, as for `Kind.enqueue`. Leave it out to use the default.
-            kind: Count only the jobs of this kind, and the runners that serve it.
+            kind: A kind or its name. Count only its jobs, and the runners that serve it.
 
         Example:
             jobs.counts(session, kind="ship_order").pending
         """
         transaction = self._shared.connection.get() if transaction is None else transaction
-        return query(transaction, COUNTS, dump({"kinds": [kind] if kind else list(self), "kind": kind}), read_counts)
+        name = None if kind is None else name_of(kind)
+        return query(transaction, COUNTS, dump({"kinds": [name] if name else list(self), "kind": name}), read_counts)
 
     @property
     def schedules(self) -> Schedules:
@@ -836,7 +839,7 @@ class Jobs(Mapping[str, Handler]):
         *,
         concurrency: int = 4,
         grace: float | str | timedelta = 30.0,
-        kinds: Iterable[str] = (),
+        kinds: Iterable[Kind[..., Any] | str] = (),
         queues: Iterable[str] = (),
     ) -> AbstractAsyncContextManager[None]:
         """Run jobs in this process during an `async with` block.
@@ -847,7 +850,7 @@ class Jobs(Mapping[str, Handler]):
             dsn: As for `install`.
             concurrency: How many jobs run at once.
             grace: How long running jobs may take at the end of the block, in seconds or as a duration.
-            kinds: Names or patterns of the kinds to run. The default is all.
+            kinds: The kinds to run, or their names or patterns. The default is all.
             queues: The queues to run, in addition to `kinds`.
 
         Raises:
@@ -864,7 +867,7 @@ class Jobs(Mapping[str, Handler]):
         from jobrunner.deploy.api import dsn_of, running
 
         seconds = grace if isinstance(grace, int | float) else parse_duration(grace).total_seconds()
-        handlers = choose(dict(self), _names(kinds), _names(queues))
+        handlers = choose(dict(self), listed_names(kinds), listed_names(queues))
         return running(dsn_of(dsn), handlers, known=list(self), concurrency=concurrency, grace_seconds=seconds)
 
     def _register(
@@ -920,8 +923,9 @@ def _checked(settings: Mapping[str, Any]) -> Mapping[str, Any]:
     return settings
 
 
-def _names(given: Iterable[str]) -> Iterable[str]:
-    return given.split(",") if isinstance(given, str) else given
+def listed_names(given: Iterable[Kind[..., Any] | str]) -> list[str]:
+    """Return the names in the argument `kinds` or `queues` of `Jobs.running`."""
+    return given.split(",") if isinstance(given, str) else [name_of(each) for each in given]
 
 
 def _dump_jobs(jobs: Iterable[object]) -> str:

@@ -377,6 +377,11 @@ class Kind(Generic[Q, R]):
         return run
 
 
+def name_of(kind: Kind[..., Any] | str) -> str:
+    """Return the name of a kind that is given as its handler or by name."""
+    return kind.job_kind if isinstance(kind, Kind) else kind
+
+
 def send_jobs(transaction: Any, sql: LiteralString, document: str, read: Callable[[list[Any]], Any]) -> Any:
     """Run a statement that enqueues jobs, as `query` does."""
     run = functools.partial(query, transaction, sql, document, read, writes="job enqueued")

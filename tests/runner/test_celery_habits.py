@@ -145,4 +145,5 @@ def test_counts_show_the_queue_and_its_runners(conn, connect):
     conn.execute("select mdm.announce_runner('host/1/a', array['ship'])")
     counts = jobs.counts(connect(role="mdm_monitor"))
     assert (counts, counts.pending) == (JobCounts(due=3, delayed=2, running=1, dead=1, runners=1), 5)
+    assert jobs.counts(kind=kind) == counts
     assert jobs.counts(kind="other") == JobCounts(due=1, delayed=0, running=0, dead=0, runners=0)

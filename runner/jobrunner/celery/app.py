@@ -11,7 +11,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
-from jobrunner.app import PROJECT_JOBS, Jobs
+from jobrunner.app import PROJECT_JOBS, Jobs, listed_names
 from jobrunner.celery import beat, inspection, internals, leftovers, messages
 from jobrunner.celery.backend import ATTACHED, Backend
 from jobrunner.celery.chords import Chords
@@ -159,16 +159,16 @@ class CeleryJobs(Jobs):
         *,
         concurrency: int = 1,
         grace: float | str | timedelta = inf,
-        kinds: Iterable[str] = (),
+        kinds: Iterable[Kind[..., Any] | str] = (),
         queues: Iterable[str] = (),
     ) -> AsyncIterator[None]:
         """As `Jobs.running`, but by default with one job at a time, and with all the time that it needs to finish."""
         where = self._connections.dsn() if dsn is None else dsn_of(dsn)
-        kinds = list(kinds)
-        queues = list(queues)
-        runner = super().running(where, concurrency=concurrency, grace=grace, kinds=kinds, queues=queues)
+        names = listed_names(kinds)
+        queues = listed_names(queues)
+        runner = super().running(where, concurrency=concurrency, grace=grace, kinds=names, queues=queues)
         process = self._process
-        handlers = self if queues else await asyncio.to_thread(choose, self, kinds)
+        handlers = self if queues else await asyncio.to_thread(choose, self, names)
         await asyncio.to_thread(process.start_embedded, where, concurrency, handlers, queues)
         try:
             async with runner:

@@ -17,7 +17,7 @@ from jobrunner.client.uncommitted import expect_no_commit
 from jobrunner.execution.bulk import bulk_of
 from jobrunner.execution.fake_context import FakeContext, run_attempt
 from jobrunner.job import Handler, Job
-from jobrunner.kind import Asynchronous, Kind, send_jobs
+from jobrunner.kind import Asynchronous, Kind, name_of, send_jobs
 from jobrunner.payload.encoding import dump
 from jobrunner.settings import checked_tenant_id
 from jobrunner.testing.bulk_call import call_in_bulk
@@ -157,21 +157,21 @@ def run_due(
 
 @overload
 def run_schedule(
-    transaction: Asynchronous, name: str, *, tenant_id: UUID | str | None = None
+    transaction: Asynchronous, name: str | Kind[..., Any], *, tenant_id: UUID | str | None = None
 ) -> Coroutine[Any, Any, int]: ...
 @overload
-def run_schedule(transaction: object, name: str, *, tenant_id: UUID | str | None = None) -> int: ...
-def run_schedule(transaction: Any, name: str, *, tenant_id: UUID | str | None = None) -> Any:
+def run_schedule(transaction: object, name: str | Kind[..., Any], *, tenant_id: UUID | str | None = None) -> int: ...
+def run_schedule(transaction: Any, name: str | Kind[..., Any], *, tenant_id: UUID | str | None = None) -> Any:
     """Enqueue a schedule's job now, even if the schedule is paused, and return its ID. `run_due` then runs it.
 
     Args:
         transaction: The test's connection or session. Await the call if it is asynchronous.
-        name: The name of the schedule. That of `@jobs.every` is the name of its kind.
+        name: The name of the schedule. For `@jobs.every`, pass the handler or the name of its kind.
         tenant_id: The schedule's tenant.
 
     Example:
         run_schedule(session, "weekly", tenant_id=tenant)
         run_due(session, jobs)
     """
-    wanted = dump({"name": name, "tenant_id": checked_tenant_id(tenant_id)})
+    wanted = dump({"name": name_of(name), "tenant_id": checked_tenant_id(tenant_id)})
     return send_jobs(transaction, RUN_SCHEDULE, wanted, lambda ids: ids[0])
