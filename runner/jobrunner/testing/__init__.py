@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, overload
 from uuid import UUID
 
-from jobrunner.client.testing_queries import CLEAR, RUN_SCHEDULE, WAITING
+from jobrunner.client.testing_queries import CLEAR, RUN_SCHEDULE
 from jobrunner.client.transaction import query
 from jobrunner.client.uncommitted import expect_no_commit
 from jobrunner.execution.bulk import bulk_of
@@ -24,6 +24,7 @@ from jobrunner.testing.bulk_call import call_in_bulk
 from jobrunner.testing.draining import Drain
 from jobrunner.testing.eager_mode import eager
 from jobrunner.testing.lifespans import call_within
+from jobrunner.testing.pending import pending_payloads
 
 __all__ = ["FakeContext", "call", "clear", "eager", "enqueued", "run_due", "run_schedule"]
 
@@ -73,7 +74,7 @@ def enqueued(transaction: Asynchronous, kind: str | Kind[..., Any]) -> Coroutine
 @overload
 def enqueued(transaction: object, kind: str | Kind[..., Any]) -> list[dict[str, Any]]: ...
 def enqueued(transaction: Any, kind: str | Kind[..., Any]) -> Any:
-    """Return the payloads of a kind's pending jobs, oldest first.
+    """Return the payloads of a kind's pending jobs, oldest first. An unregistered kind gives a `RuntimeWarning`.
 
     Args:
         transaction: The test's connection or session. Await the call if it is asynchronous.
@@ -83,8 +84,7 @@ def enqueued(transaction: Any, kind: str | Kind[..., Any]) -> Any:
         assert enqueued(session, ship_order) == [{"order_id": 7}]
     """
     expect_no_commit(transaction)
-    name = kind.job_kind if isinstance(kind, Kind) else kind
-    return query(transaction, WAITING, dump([name]), lambda payloads: [json.loads(each) for each in payloads])
+    return pending_payloads(transaction, name_of(kind))
 
 
 def clear(transaction: Any) -> Any:
