@@ -147,7 +147,7 @@ CASES = {
         "MJ004": ("select mdm.set_shared_limit('api'); update mdm.aa_job_kind set shared_limit = 'api'", "'api'"),
         "MJ007": (BIND, "'api'"),
     },
-    "describe_application": {"MJ005": "'', '{plain}'", "MJ007": (BIND, "'shop', '{plain}'")},
+    "describe_application": {"MJ005": "'', array['plain']", "MJ007": (BIND, "'shop', array['plain']")},
     "describe_handler": {"MJ007": (BIND, "'plain', 'mail', null")},
     "pause_kind": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain'")},
     "end_cool_down": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain', '{other}'")},
