@@ -117,46 +117,87 @@ begin
   end if;
 
   -- 3. An idle runner may have skipped these jobs, or their limits, during the moment in which they were locked.
-  perform mdm._notify_runners(j.job_kind) from mdm.aa_job j where j.id = any (v_ids);
-  return v_ids;
+  perform mdm._notify(j.job_kind)
+  from mdm.aa_job j
+  where j.id = any (v_ids)
+    and exists (
+      select
+      from mdm._live_runners() r
+      where r.hungry
+        and j.job_kind = any (r.kinds)
+        and (r.tenant_ids is null or j.tenant_id = any (r.tenant_ids)));
+  return coalesce(v_ids, '{}');
 end
 $$;
 
 comment on function mdm._try_claim(text[], uuid[], int, mdm.aa_job) is
   'The next two jobs up to a priority that a claim for these kinds and tenants (NULL = all) would start. If p_yielding '
-  'is not NULL, that running job is taken to give way first. Parks blocked jobs, and cancels expired ones. Private.';
+  'is not NULL, that running job is taken to give way first, and the result is NULL if it is locked or lost. Parks '
+  'blocked jobs, and cancels expired ones. Private.';
 
--- A trial in which a job gives way is expensive, and can only find more if one of these jobs would go before it.
-create or replace function mdm._jobs_held_up_by(p_job mdm.aa_job, p_tenant_ids uuid[])
+-- No free slot or lock key would let such a job start. Unlike a trial, this finds that out without writing.
+create or replace function mdm._is_paused_or_throttled(p_job_id bigint, p_scopes text[])
+returns boolean
+language plpgsql
+as $$
+declare
+  c_job constant mdm.aa_job := (select j from mdm.aa_job j where j.id = p_job_id);
+begin
+  return exists (
+      select from mdm.aa_job_kind k where k.job_kind = c_job.job_kind and mdm._is_paused(k, clock_timestamp()))
+    or exists (
+      select
+      from mdm._limits_of_kinds(array[c_job.job_kind]) l
+      cross join unnest(p_scopes) s (scope)
+      cross join lateral mdm._bucket(l, s.scope, case s.scope when 'tenant' then c_job.tenant_id end) b
+      where b.o_available = 0);
+end
+$$;
+
+comment on function mdm._is_paused_or_throttled(bigint, text[]) is
+  'Whether a job''s kind is paused, or the job lacks a token in any of these scopes (kind, tenant). Private.';
+
+-- A trial in which a job gives way is expensive, and can only find more if one of these jobs would go before it. The
+-- last job that is read from a queue stands for those behind it, so it is left out only for a reason that they share.
+create or replace function mdm._jobs_held_up_by(p_job mdm.aa_job, p_tenant_ids uuid[], p_only_ready boolean)
 returns bigint[]
 language plpgsql
 as $$
 declare
   c_sample constant int := 16;  -- the first jobs on a key can be of kinds that the worker does not serve
-  c_on_key constant bigint[] := array(
+  v_on_key bigint[] := array(
     select w.id from mdm._waiting_jobs(mdm._key_limit(p_job.tenant_id, p_job.lock_key), c_sample) w);
 begin
-  if (select not k.limited and k.shared_limit is null from mdm.aa_job_kind k where k.job_kind = p_job.job_kind) then
-    return c_on_key;
+  if p_only_ready then
+    v_on_key := array(
+      select w.id
+      from unnest(v_on_key) with ordinality w (id, place)
+      where w.place = c_sample or not mdm._is_paused_or_throttled(w.id, '{kind,tenant}'));
   end if;
-  return c_on_key || array(
+  if (select not k.limited and k.shared_limit is null from mdm.aa_job_kind k where k.job_kind = p_job.job_kind) then
+    return v_on_key;
+  end if;
+  return v_on_key || array(
     select n.id
     from mdm._limits_of_kinds(array[p_job.job_kind]) l
     cross join lateral (
       select w.id
       from mdm._first_waiting_jobs(p_job.tenant_id, l.job_kinds) w
       where mdm._max_running_of_tenant(l, p_job.tenant_id) is not null
+        and not (p_only_ready and mdm._is_paused_or_throttled(w.id, '{kind,tenant}'))
       union all
       select j.id
       from unnest(mdm._due_lanes(l.job_kinds, p_tenant_ids, clock_timestamp())) d
       cross join lateral (
         select a.id from mdm._jobs_of_lane(d.job_kind, d.tenant_id, d.priority, d.times) a limit 1) j
-      where l.max_running is not null) n);
+      where l.max_running is not null
+        and not (p_only_ready and mdm._is_paused_or_throttled(j.id, '{kind}'))) n);
 end
 $$;
 
-comment on function mdm._jobs_held_up_by(mdm.aa_job, uuid[]) is
-  'The first jobs that may be waiting for the lock key or slots of a running job. Private.';
+comment on function mdm._jobs_held_up_by(mdm.aa_job, uuid[], boolean) is
+  'The first jobs that may be waiting for the lock key or slots of a running job. p_only_ready leaves out those that '
+  'are paused or throttled. Private.';
 
 create or replace function mdm._would_be_overtaken(p_job mdm.aa_job, p_ids bigint[], p_kinds text[])
 returns boolean

@@ -332,6 +332,7 @@ set mdm.objects_of_engine = '
   routine _is_member_or_cooled 1 aa_job_kind;
   routine _is_out_of_room 2 jsonb _claim_lane;
   routine _is_paused 2 aa_job_kind timestamptz;
+  routine _is_paused_or_throttled 2 int8 _text;
   routine _is_rate_reached 3 _limit text uuid;
   routine _is_read_committed 0;
   routine _is_replayable 1 aa_job;
@@ -360,7 +361,7 @@ set mdm.objects_of_engine = '
   routine _job_to_check 3 text uuid __floor;
   routine _job_to_follow 1 int8;
   routine _jobs_below_floors 2 tstzmultirange bool;
-  routine _jobs_held_up_by 2 aa_job _uuid;
+  routine _jobs_held_up_by 3 aa_job _uuid bool;
   routine _jobs_in_retry 0;
   routine _jobs_of_lane 4 text uuid int8 tstzmultirange;
   routine _join_children 2 jsonb _aa_job_wait_item;

@@ -11,9 +11,11 @@ from factories.jobs import (
     enqueue,
     enqueue_many,
     finish,
+    heard,
     make_kind,
     make_tenant,
     status,
+    value,
 )
 from factories.limits import parked, pass_time, share_limit
 from installed import bind_to_tenant
@@ -292,3 +294,58 @@ def test_job_keeps_the_only_slot_of_its_tenant_if_its_lock_key_has_a_rate(conn, 
     with_key = start(conn, tenant_id=tenant, lock_key="a")
     without_key = start(conn, tenant_id=make_tenant(conn))
     assert found(conn, with_key, without_key, kinds=None) == [without_key]
+
+
+def check_and_count_writes(conn, job_id):
+    """Return the whole answer, and how many rows of jobs it has updated, even if that was rolled back."""
+    updated = "select pg_stat_get_xact_tuples_updated('mdm.aa_job'::regclass)"
+    with conn.transaction():
+        before = value(conn, updated)
+        [row] = call(conn, "find_jobs_to_yield", job_ids=[job_id], kinds=KINDS)
+        return row["find_jobs_to_yield"], value(conn, updated) - before
+
+
+def test_skipped_trial_writes_nothing_and_hides_no_job_that_only_lacks_a_worker(conn):
+    long = start(conn, lock_key="a")
+    enqueue(conn, "other", lock_key="a", priority=1)
+    answer, writes = check_and_count_writes(conn, long)
+    assert answer == {"job_ids": [long], "tried_ids": [long], "skipped_ids": []}
+    assert writes > 0
+    conn.execute(f"set mdm.skip_trials = '{{{long}}}'")
+    answer, writes = check_and_count_writes(conn, long)
+    assert answer == {"job_ids": [], "tried_ids": [], "skipped_ids": [long]}
+    assert writes == 0
+    enqueue(conn, "other", priority=1)
+    assert found(conn, long) == [long]
+
+
+@pytest.mark.parametrize("obstacle", ["pause", "cool-down"])
+@pytest.mark.parametrize("limit", ["lock key", "max_running", "max_running_per_tenant"])
+def test_waiting_job_that_is_paused_or_throttled_costs_no_write(conn, tenant, limit, obstacle):
+    if limit != "lock key":
+        make_kind(conn, "long", **{limit: 2})
+    options = {"tenant_id": tenant, "lock_key": "a" if limit == "lock key" else None}
+    long = start(conn, **options)
+    enqueue(conn, "long", tenant_id=tenant)
+    second = claim_one(conn, "long")
+    enqueue(conn, "long", priority=1, **options)
+    enqueue(conn, "long", priority=1, **options)
+    assert found(conn, long) == [long]
+    if obstacle == "pause":
+        call(conn, "pause_kind", job_kind="long")
+    else:
+        cool_down(conn, second, delay="1 hour")
+    assert found(conn, long) == []
+    assert check_and_count_writes(conn, long)[1] == 0
+
+
+@pytest.mark.parametrize("serves", ["all tenants", "its tenant", "another tenant"])
+def test_check_notifies_only_for_a_runner_that_could_take_the_job(conn, connect, tenant, serves):
+    long = start(conn)
+    enqueue(conn, "other", tenant_id=tenant)
+    tenant_ids = {"all tenants": None, "its tenant": [tenant], "another tenant": [make_tenant(conn)]}[serves]
+    call(conn, "announce_runner", runner_id="idle", kinds=KINDS, tenant_ids=tenant_ids, hungry=True)
+    listener = connect()
+    listener.execute("listen mdm_jobs")
+    assert found(conn, long) == [long]
+    assert heard(conn, listener) == ([] if serves == "another tenant" else ["other"])
