@@ -7,18 +7,19 @@ import pytest
 
 from jobrunner.worker.claim import claim_timer, pacing
 from jobrunner.worker.claim.claim_timer import ClaimResult, ClaimTimer
-from jobrunner.worker.claim.pacing import FREQUENT, LONGEST_PAUSE_SECONDS, Pacer, Quiet
+from jobrunner.worker.claim.pacing import FREQUENT, LONGEST_PAUSE_SECONDS, Pacer, Quiet, Reception
 from jobrunner.worker.retry_timer import RetryTimer
 
 START = 1000.0
 EMPTY = ClaimResult(found=False)
+MISSES_NONE = Reception()
 
 
-def poll_pauses(result, count=12):
+def poll_pauses(result, count=12, reception=MISSES_NONE):
     """Return the pauses of a timer whose claims all have this result."""
     timer, now, pauses = ClaimTimer(RetryTimer()), START, []
     for _ in range(count):
-        timer.claimed(result, began=now, now=now)
+        timer.claimed(result, reception, began=now, now=now)
         pauses.append(timer.due_at - now)
         now = timer.due_at
     return pauses
@@ -29,27 +30,34 @@ def test_polls_slow_down_to_one_a_second():
 
 
 def test_quiet_runner_polls_four_times_a_second_at_least():
-    pauses = poll_pauses(ClaimResult(found=False, is_quiet=True, is_unheard=True))
+    pauses = poll_pauses(EMPTY, reception=Reception(has_declined=True, is_quiet=True))
     assert pauses[0] == pytest.approx(pacing.SHORTEST_POLL_SECONDS)
     assert LONGEST_PAUSE_SECONDS / 2 <= pauses[-1] <= LONGEST_PAUSE_SECONDS
 
 
 @pytest.mark.parametrize(
-    ("result", "expected"),
+    ("result", "reception", "expected"),
     [
-        (ClaimResult(found=False, is_unheard=True), claim_timer.FIRST_POLL_SECONDS),
-        (ClaimResult(found=False, is_throttled=True), claim_timer.THROTTLED_POLL_SECONDS),
-        (ClaimResult(found=False, token_seconds=0.02), 0.02),
+        (EMPTY, Reception(has_declined=True), claim_timer.FIRST_POLL_SECONDS),
+        (ClaimResult(found=False, is_throttled=True), MISSES_NONE, claim_timer.THROTTLED_POLL_SECONDS),
+        (ClaimResult(found=False, token_seconds=0.02), MISSES_NONE, 0.02),
     ],
 )
-def test_polls_stay_frequent_while_no_notification_can_announce_the_next_job(result, expected):
-    assert poll_pauses(result)[-1] == pytest.approx(expected)
+def test_polls_stay_frequent_while_no_notification_can_announce_the_next_job(result, reception, expected):
+    assert poll_pauses(result, reception=reception)[-1] == pytest.approx(expected)
 
 
-@pytest.mark.parametrize("result", [ClaimResult(found=True, is_full=True), ClaimResult(found=True, has_more=True)])
-def test_claim_that_may_have_left_jobs_is_followed_at_once(result):
+@pytest.mark.parametrize(
+    ("result", "reception"),
+    [
+        (ClaimResult(found=True, is_full=True), MISSES_NONE),
+        (ClaimResult(found=True, has_more=True), MISSES_NONE),
+        (ClaimResult(found=True), Reception(hears=False)),
+    ],
+)
+def test_claim_that_may_have_left_jobs_is_followed_at_once(result, reception):
     timer = ClaimTimer(RetryTimer())
-    timer.claimed(result, began=START, now=START)
+    timer.claimed(result, reception, began=START, now=START)
     assert timer.due_at <= START
 
 

@@ -2,13 +2,14 @@
 
 import pytest
 
+from jobrunner.worker.claim.pacing import Reception
 from jobrunner.worker.claim.schedule_timer import (
+    DECLINED_SECONDS,
     ERROR_SECONDS,
     MAX_SECONDS,
     MIN_SECONDS,
     POLL_SECONDS,
     TIMED_OUT_SECONDS,
-    UNHEARD_SECONDS,
     WAITS_SEEN_SECONDS,
     ScheduleTimer,
 )
@@ -59,14 +60,14 @@ def test_running_jobs_do_not_shorten_the_pause_after_an_error(timer, timed_out, 
     [(False, False, MIN_SECONDS), (True, False, POLL_SECONDS), (False, True, POLL_SECONDS)],
 )
 def test_runner_polls_while_producers_may_not_notify_it(timer, is_full, is_quiet, pause):
-    timer.claimed(1, is_unheard=True, is_quiet=is_quiet, is_full=is_full)
+    timer.claimed(1, Reception(has_declined=True, is_quiet=is_quiet), is_full=is_full)
     assert timer.due_at == 1 + pause
 
 
-@pytest.mark.parametrize(("now", "pause"), [(UNHEARD_SECONDS, POLL_SECONDS), (UNHEARD_SECONDS + 1, MAX_SECONDS)])
+@pytest.mark.parametrize(("now", "pause"), [(DECLINED_SECONDS, POLL_SECONDS), (DECLINED_SECONDS + 1, MAX_SECONDS)])
 def test_polls_go_on_for_transactions_that_commit_late(timer, now, pause):
-    timer.claimed(0, is_unheard=True, is_quiet=False, is_full=True)
-    timer.claimed(1, is_unheard=False, is_quiet=False, is_full=False)
+    timer.claimed(0, Reception(has_declined=True), is_full=True)
+    timer.claimed(1, Reception(has_declined=False), is_full=False)
     timer.ran(now, jobs=0, next_seconds=HOUR, hears=True)
     assert timer.due_at == now + pause
 
@@ -76,7 +77,7 @@ def test_polls_go_on_for_transactions_that_commit_late(timer, now, pause):
 )
 def test_end_of_a_job_prompts_a_call_only_soon_after_a_sign_of_waits(timer, now, is_full, pause):
     timer.ran(0, jobs=1, next_seconds=HOUR, hears=True)
-    timer.claimed(0, is_unheard=True, is_quiet=True, is_full=is_full)
+    timer.claimed(0, Reception(has_declined=True, is_quiet=True), is_full=is_full)
     timer.ran(now, jobs=0, next_seconds=HOUR, hears=True)
     timer.job_ended(now)
     assert timer.due_at == now + pause

@@ -171,7 +171,7 @@ def test_first_job_with_a_rate_is_released_after_the_standby_has_stalled(servers
     conn.execute("delete from mdm.aa_job")
     stalled = "select count(*) from mdm.aa_job where claimed_at < now() - interval '1 second'"
     with serving(primary.dsn(), {"rated": noop}) as runner:
-        eventually(lambda: runner.pool.fetcher._listener.hears)
+        eventually(lambda: runner.pool.fetcher._wakeups.hears)
         devserver.stop(standby)
         try:
             job_id = enqueue(conn, "rated")
@@ -238,13 +238,13 @@ def test_quiet_runner_goes_on_at_once_when_its_own_job_has_ended(conn, dsn, monk
         monkeypatch.setattr(module, constant, 3600)
     held = Held()
     with serving(dsn, {KIND: held}, concurrency=2) as runner:
-        eventually(lambda: runner.pool.fetcher._listener.hears)
+        eventually(lambda: runner.pool.fetcher._wakeups.hears)
         with conn.transaction():
             for _ in range(5):
                 enqueue(conn, KIND, lock_key="k")
         held.entered()
-        runner.pool.fetcher._quiet.until = inf
-        runner.pool.fetcher._timer.expect_jobs()
+        runner.pool.fetcher._wakeups._quiet.until = inf
+        runner.pool.fetcher._wakeups.claims.expect_jobs()
         runner.pool.fetcher.wake()
         eventually(lambda: wants_notify(conn) is False)
         held.out.set()
@@ -274,7 +274,7 @@ def test_runner_that_cannot_store_outcomes_takes_no_more_jobs(fresh_dsn, connect
     ran = []
     try:
         with serving(f"{fresh_dsn}&user={login}", {KIND: lambda job, ctx: ran.append(job.id)}) as runner:
-            eventually(lambda: runner.pool.fetcher._listener.hears)
+            eventually(lambda: runner.pool.fetcher._wakeups.hears)
             conn.execute(f"alter role {login} connection limit 2")  # the fetcher's and the heartbeat's
             conn.execute("select pg_terminate_backend(%s, 10000)", [runner.pool._completer.session.backend_pid])
             enqueue(conn, KIND)

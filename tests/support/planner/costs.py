@@ -119,7 +119,7 @@ class Life:
     def _claim(self) -> Cost:
         fetcher = self._runner._fetcher
         fetcher.session.connection().execute(NEITHER_SWEEP_NOR_SURVEY.replace("true", "false"))  # for the session
-        fetcher._timer.expect_jobs()
+        fetcher._wakeups.claims.expect_jobs()
         return self._cost(lambda: fetcher._claim_and_dispatch(monotonic()))
 
     def _run(self, *turns: Callable[[], None]) -> None:

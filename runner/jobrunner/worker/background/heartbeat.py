@@ -54,7 +54,7 @@ class Heartbeat(Service):
         outages: OutageTracker,
     ) -> None:
         super().__init__("heartbeat", config, outages, lock_seconds=LOCK_SECONDS)
-        self.hears_cancellations = False  # set by the fetcher, which receives the notifications
+        self.polls_for_cancellations = True  # the fetcher's thread turns this off while notifications arrive
         self.is_cut_off = False  # it has lost its connection, and not checked the leases since
         self._polled_at = monotonic()
         self._config = config
@@ -80,18 +80,6 @@ class Heartbeat(Service):
             self.announcer.announce(self.session, force=True)
             self.presence.report()
         super().start()
-
-    def claimed(self, *, full: bool) -> None:
-        """Note whether a claim was full. While all are, this runner needs no notifications."""
-        needs_notify = self.announcer.claimed(full=full)
-        if needs_notify:
-            self.wake()
-
-    def decline_notifications(self, declines: bool) -> None:
-        """Say whether this runner has no use for notifications, even while it is idle."""
-        if declines != self.announcer.declines_notify:
-            self.announcer.declines_notify = declines
-            self.wake()
 
     def wake(self) -> None:
         """Check all leases now, because one may have been revoked."""
@@ -150,7 +138,7 @@ class Heartbeat(Service):
     def _poll_for_cancellations(self) -> bool:
         """Return whether a lease has been revoked without a notification. Unlike a heartbeat, this writes nothing."""
         now = monotonic()
-        if self.hears_cancellations or now - self._polled_at < POLL_SECONDS:
+        if not self.polls_for_cancellations or now - self._polled_at < POLL_SECONDS:
             return False
         self._polled_at = now
         unchecked = [

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final, NamedTuple
 
-from jobrunner.worker.claim.pacing import Pacer
+from jobrunner.worker.claim.pacing import Pacer, Reception
 from jobrunner.worker.retry_timer import RetryTimer
 
 FIRST_POLL_SECONDS: Final = 0.05  # the shortest pause between polls; it doubles up to LONGEST_POLL_SECONDS
@@ -19,9 +19,7 @@ class ClaimResult(NamedTuple):
     found: bool
     is_full: bool = False
     has_more: bool = False  # it was not full, but may have left due jobs behind
-    is_unannounced: bool = False  # jobs may soon become claimable without a notification
-    is_unheard: bool = False  # producers may have been told lately not to notify this runner
-    is_quiet: bool = False  # the runner polls in place of frequent notifications
+    needs_polls: bool = False  # jobs may soon become claimable for a reason that sends no notification
     is_throttled: bool = False  # jobs are waiting for a rate that this process keeps
     token_seconds: float = inf  # until a job gets its token from a rate that the database keeps
 
@@ -52,18 +50,18 @@ class ClaimTimer:
         """Claim at once, although no job is expected."""
         self._poll_at = min(self._poll_at, now)
 
-    def claimed(self, result: ClaimResult, *, began: float, now: float) -> None:
+    def claimed(self, result: ClaimResult, reception: Reception, *, began: float, now: float) -> None:
         """Plan the next claim."""
         was_poll = self._poll_at > 0 and self.notifications.due_at > began
         self._retries.claimed(began)
         self.notifications.looked(now, found=result.found, has_more=result.is_full)
-        if result.is_quiet:
+        if reception.is_quiet:
             self.notifications.poll(now)
         # If a poll has found a job, such as a delayed one, more may come due soon.
-        expects_jobs = result.found if was_poll else result.is_unannounced
-        if not result.is_quiet and (expects_jobs or result.is_unheard):
+        expects_jobs = result.found if was_poll else (result.needs_polls or not reception.hears)
+        if not reception.is_quiet and (expects_jobs or reception.has_declined):
             self._poll_seconds = FIRST_POLL_SECONDS
-        if result.is_full or result.has_more:
+        if result.is_full or result.has_more or (result.found and not reception.hears):
             self.expect_jobs()
             return
         self._poll_at = now + min(self._poll_seconds, result.token_seconds)

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from math import inf
 from random import random
-from typing import Final
+from typing import Final, NamedTuple
 
 FREQUENT: Final = 10  # notifications in a second; fewer are always wanted, and followed at once
 FIRST_PAUSE_SECONDS: Final = 0.002
@@ -20,6 +20,14 @@ SHORTEST_POLL_SECONDS: Final = 0.005  # of a quiet runner
 SLOW_COMMIT_SECONDS: Final = 0.002  # a local disk is faster, and a prompt start is then worth the notifications
 COSTLY_SHARE: Final = 0.1  # of the time, during which one transaction that notifies holds up the others
 QUIET_SECONDS: Final = 5.0  # then the runner asks for notifications again, to find out how frequent they still are
+
+
+class Reception(NamedTuple):
+    """Whether the runner might miss a notification, and why. With the defaults, it misses none."""
+
+    hears: bool = True  # those that are sent are known to arrive
+    has_declined: bool = False  # it hears, but producers may have been told lately to send none
+    is_quiet: bool = False  # it polls in their place, because they were too frequent
 
 
 class Tally:
