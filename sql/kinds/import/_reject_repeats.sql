@@ -1,3 +1,25 @@
+-- mdm.export_import_rejects reads the line from the start of this text.
+create or replace function mdm._describe_repeat(p_key text, p_attributes jsonb, p_winner int, p_winning jsonb)
+returns text
+language sql
+stable
+parallel safe
+as $$
+  select format('line %s has the same entity_key %s %s', p_winner, to_jsonb(left(p_key, 100)),
+    case
+      when p_attributes = p_winning then 'and the same values, so nothing is lost'
+      else 'with other values, which count instead' || coalesce(': ' || (
+        select case when length(d.names) > 200 then left(d.names, 200) || '...' else d.names end
+        from (
+          select string_agg(k.name, ', ' order by k.name)
+          from jsonb_object_keys(p_attributes || p_winning) k (name)
+          where p_attributes -> k.name is distinct from p_winning -> k.name) d (names)), '')
+    end);
+$$;
+
+comment on function mdm._describe_repeat(text, jsonb, int, jsonb) is
+  'Returns the error of a row that loses to a later one with its key. p_attributes is NULL if unreadable. Private.';
+
 -- Of several rows for one entity the last valid one counts, so they are checked before the others. A row can still
 -- fail later, through a trigger or a row that it refers to. mdm.export_import_rejects then offers the other
 -- rows for its entity again.
@@ -6,7 +28,7 @@ returns void
 language sql
 as $$
   with checked as materialized (
-    select c.row_no, c.attributes, c.is_readable, c.problems
+    select c.row_no, c.entity_key, c.attributes, c.is_readable, c.problems
     from mdm._check_values(p_import, (select max(l.row_no) from unnest(p_last) l (row_no)), p_repeated,
       exists (select from mdm.aa_import_state s where s.import_id = p_import.id and s.is_merge)) c
   ),
@@ -31,13 +53,21 @@ as $$
     group by e.row_no
   ),
   judged as materialized (
-    select g.row_no, e.error, max(g.row_no) filter (where e.error is null) over (partition by g.last_row_no) as winner
+    select g.row_no, e.error, c.entity_key, case when c.is_readable then c.attributes end as attributes,
+      first_value(case when e.error is null then g.row_no end) over best_first as winner,
+      first_value(c.attributes) over best_first as winning
     from unnest(p_repeated, p_last) g (row_no, last_row_no)
-    left join errors e on e.row_no = g.row_no
+    -- A full join is never a nested loop, which would take quadratic time if the planner expects few rows.
+    full join checked c on c.row_no = g.row_no
+    full join errors e on e.row_no = g.row_no
+    window best_first as (partition by g.last_row_no order by e.error is not null, g.row_no desc)
   )
   update mdm.aa_import_row r
   set status = 'rejected',
-    error = case when j.row_no < j.winner then format('row %s has the same entity_key', j.winner) else j.error end,
+    error = case
+      when j.row_no < j.winner then mdm._describe_repeat(j.entity_key, j.attributes, j.winner, j.winning)
+      else j.error
+    end,
     entity_id = null
   from judged j
   where r.import_id = p_import.id

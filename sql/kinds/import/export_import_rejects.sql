@@ -35,8 +35,9 @@ as $$
   select x.row_no, x.error, r.entity_key, r.attributes,
     case when w.row_no not in (select o.row_no from rejected o) then w.row_no end
   from rejected x
-  -- The platform may own aa_import_row, so it has no column for this.
-  cross join lateral (select substring(x.error from '^row ([0-9]{1,9}) has the same entity_key$')::int) w (row_no)
+  -- The platform may own aa_import_row, so it has no column for this. Errors stored before 0.11.0 say "row".
+  cross join lateral (
+    select substring(x.error from '^(?:line|row) ([0-9]{1,9}) has the same entity_key(?: "|$)')::int) w (row_no)
   cross join lateral (
     select r.entity_key, r.attributes
     from mdm.aa_import_row r

@@ -55,6 +55,7 @@ set mdm.objects_of_kinds = '
   routine _delete_gone_marks 1 _uuid;
   routine _delete_next_gone_marks 0;
   routine _delete_old_events 5 timestamptz timestamptz timestamptz int4 int4;
+  routine _describe_repeat 4 text jsonb int4 jsonb;
   routine _earlier_import 1 aa_import;
   routine _email_suppressed 2 uuid text;
   routine _end_import 1 uuid;

@@ -3,31 +3,26 @@
 from __future__ import annotations
 
 import json
-import re
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice, zip_longest
 from typing import Any, Final
 
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher, fold, listed
+from jobrunner.kinds.bulk_import.doubts import KEY_CHECKS, TEXT_CHECKS, Check, DoubtfulRows
 from jobrunner.kinds.bulk_import.header import LaterHeaders
 from jobrunner.kinds.bulk_import.number_formats import ColumnFormat
 from jobrunner.kinds.bulk_import.options import MAX_COLUMNS, ImportFileError, ReadOptions
 from jobrunner.kinds.bulk_import.rejects import FileLayout, unreadable_row
-from jobrunner.kinds.bulk_import.shape import ROUNDED, Shape
+from jobrunner.kinds.bulk_import.shape import Shape
 from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Formatted, Number, Row, Table, error_cell
 from jobrunner.kinds.bulk_import.values import Spelling, spell_number, spelling_for
 
 BATCH_ROWS: Final = 200
 NUMERIC_TYPES: Final = ("number", "boolean", "json")  # these take the value of a number, whatever its format shows
 KNOWN_TYPES: Final = (*NUMERIC_TYPES, "text", "date", "timestamp")
-NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
-# Shopify's exports write '4006381333931, so that a spreadsheet keeps the digits.
-MARKED_DIGITS: Final = re.compile(r"'[0-9][0-9 ./-]*")
-TOTAL: Final = re.compile(r"((grand |sub)?totals?|totale|totaal|sum|summe|gesamt(summe|ergebnis)?):?", re.IGNORECASE)
 
-Check = Callable[[str, Sequence[int], Sequence[Any]], str | None]  # gets a column's name, lines and cells
 Warnings = dict[tuple[int, Check], str]  # by the column's position and the check
 
 
@@ -124,7 +119,7 @@ class Reader:
         strays: Counter[int] = Counter()
         warnings: Warnings = {}
         is_tidy = not self._nulls
-        last_key = ""
+        doubtful_rows = DoubtfulRows(self.layout.key)
         rejected = 0
         first_reject = ""
         for batch in self._batches():
@@ -134,7 +129,7 @@ class Reader:
             self._require_known_types(batch)
             self.rows += len(batch.lines) + len(batch.malformed)
             is_tidy = is_tidy and batch.is_tidy
-            last_key = str(batch.columns[self.layout.key][-1]) if batch.lines else last_key
+            doubtful_rows.observe(batch.lines, batch.columns)
             for _, _, cells in batch.malformed:
                 strays.update(self._shape.stray_columns(cells))
             self._observe(batch, warnings)
@@ -155,8 +150,7 @@ class Reader:
         if rejected:
             rows = "1 row will be rejected, in" if rejected == 1 else f"{rejected:,} rows will be rejected, such as"
             self.notes.append(f"{rows} {first_reject}")
-        if TOTAL.fullmatch(last_key):  # it may also be a real key
-            self.notes.append(f"the last row becomes the entity {last_key!r}; if it is a sum, remove it")
+        self.notes += doubtful_rows.notes()
         if not self.rows:
             self.notes.append("the file has a header, but no rows")
 
@@ -173,12 +167,12 @@ class Reader:
         """Learn the formats of numbers and dates, and add each check's first warning for the key and text columns."""
         for position, column_format in self._formats.items():
             column_format.observe(batch.lines, batch.columns[position])
-        checks: list[tuple[int, Check]] = [(self.layout.key, _marked_digits)]
+        checks = [(self.layout.key, check) for check in KEY_CHECKS]
         for position, attribute in self.layout.attributes.items():
             if position in self._spellings:
                 self._spellings[position].observe(batch.lines, self._values(batch, position))
             elif attribute.data_type == "text":
-                checks += [(position, _suspicious_text), (position, _marked_digits)]
+                checks += [(position, check) for check in TEXT_CHECKS]
         for position, check in checks:
             if (position, check) not in warnings:
                 warning = check(self.table.header[position], batch.lines, batch.columns[position])
@@ -257,31 +251,3 @@ class Reader:
         if attribute and attribute.data_type == "number":
             return spell_number(cell, self._spellings[position].convention)
         return self._as_text(position, [cell])[0]
-
-
-def _suspicious_text(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:
-    """Point out the first cell that another program may have put in place of the real value."""
-    joined = "\0".join(map(str, cells))
-    if not any(marker in joined for marker in (*NULL_MARKERS, "E+")):
-        return None
-    for line, cell in zip(lines, cells, strict=True):
-        if type(cell) is str and cell in NULL_MARKERS:
-            return (
-                f"column {column!r}, line {line}: {cell} is stored as text; if it means no value, pass --null '{cell}'"
-            )
-        if type(cell) is str and ROUNDED.match(cell):
-            return f"column {column!r}, line {line}: {cell} is stored as text, but may be a number that lost its digits"
-    return None
-
-
-def _marked_digits(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:
-    """Point out the first number behind an apostrophe. Removing it would change the keys of earlier imports."""
-    if "'" not in "".join(map(str, cells)):
-        return None
-    for line, cell in zip(lines, cells, strict=True):
-        if type(cell) is str and MARKED_DIGITS.fullmatch(cell):
-            return (
-                f"column {column!r}, line {line}: {cell} is stored with its apostrophe, so it will not match "
-                f"{cell[1:]}; if the apostrophe only marks the digits as text, remove it from the file"
-            )
-    return None

@@ -201,7 +201,7 @@ def test_last_valid_row_with_a_duplicate_key_wins(conn: Connection, tenant: UUID
         ("c", {"name": "5"}),
     ]
     assert imported(conn, tenant, thing, given) == [
-        ("rejected", "row 3 has the same entity_key"),
+        ("rejected", 'line 3 has the same entity_key "a" with other values, which count instead: name'),
         ("imported", None),
         ("imported", None),
         ("rejected", 'name must be text, got "{}"'),
@@ -271,7 +271,23 @@ def test_keys_follow_one_rule_within_and_across_uploads(conn: Connection, tenant
         imported(conn, tenant, thing, [(key, {"name": key})])
         assert entities(conn, tenant) == {"Zürich": {"name": key}}
     together = imported(conn, make_tenant(conn, "other"), thing, [(key, {}) for key in keys])
-    assert together == [("rejected", "row 5 has the same entity_key")] * 4 + [("imported", None)]
+    error = 'line 5 has the same entity_key "{}" and the same values, so nothing is lost'
+    spellings = ["Zürich", "zürich", "ZüRICH", "Zürich"]
+    assert together == [("rejected", error.format(key)) for key in spellings] + [("imported", None)]
+
+
+def test_repeated_row_is_told_apart_from_one_that_loses_values(conn: Connection, tenant: UUID) -> None:
+    item = make_type(conn, "item")
+    add_attribute(conn, item, "name")
+    add_attribute(conn, item, "price", data_type="number")
+    given = [{"name": "A", "price": "1.50"}, {"name": "A", "price": 2}, {}, [], {"name": "A", "price": 1.5}]
+    assert [error for _, error in imported(conn, tenant, item, [("a", each) for each in given])] == [
+        'line 5 has the same entity_key "a" and the same values, so nothing is lost',
+        'line 5 has the same entity_key "a" with other values, which count instead: price',
+        'line 5 has the same entity_key "a" with other values, which count instead: name, price',
+        'line 5 has the same entity_key "a" with other values, which count instead',
+        None,
+    ]
 
 
 def test_stored_keys_that_collide_are_neither_merged_nor_lost(conn: Connection, tenant: UUID, thing: UUID) -> None:
@@ -299,7 +315,8 @@ def test_check_import_changes_nothing(conn: Connection, connect: Connect, tenant
     import_id = upload(conn, tenant, thing, [("a", {}), ("A", {})])
     assert value(conn, "select mdm.submit_import(%s)", import_id) is None
     conn.execute("update mdm.aa_import set status = 'uploading'")
-    assert call(conn, "check_import", import_id=import_id) == [{"row_no": 1, "error": "row 2 has the same entity_key"}]
+    error = 'line 2 has the same entity_key "a" and the same values, so nothing is lost'
+    assert call(conn, "check_import", import_id=import_id) == [{"row_no": 1, "error": error}]
     assert outcomes(conn, import_id) == [("pending", None)] * 2
     assert the_import(conn, import_id)["status"] == "uploading"
     with refused("MJ005"):

@@ -1,0 +1,107 @@
+"""Notes about cells and rows that are imported as they are, but that may not be what the file's author meant."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from jobrunner.kinds.bulk_import.rejects import ESCAPED
+from jobrunner.kinds.bulk_import.shape import ROUNDED
+
+NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
+# Shopify's exports write '4006381333931, so that a spreadsheet keeps the digits.
+MARKED_DIGITS: Final = re.compile(r"'[0-9][0-9 ./-]*")
+GUARDED_WHITESPACE: Final = ("'\t", "'\r", "'\n")  # other exporters also guard these, since a formula may follow
+TOTAL: Final = re.compile(r"((grand |sub)?totals?|totale|totaal|sum|summe|gesamt(summe|ergebnis)?):?", re.IGNORECASE)
+QUOTED_CHARACTERS: Final = 60
+
+Check = Callable[[str, Sequence[int], Sequence[Any]], str | None]  # gets a column's name, lines and cells
+
+
+class DoubtfulRows:
+    """Finds rows that may be a sum, a subheading or a footer. Each of them may also be a real entity."""
+
+    def __init__(self, key_position: int) -> None:
+        self._key_position = key_position
+        self._last_key = ""
+        self._has_values = False
+        self._bare_rows = 0  # those with nothing but a key
+        self._last_bare_row = ""
+
+    def observe(self, lines: Sequence[int], columns: Sequence[Sequence[Any]]) -> None:
+        if not lines:
+            return
+        keys = columns[self._key_position]
+        self._last_key = str(keys[-1])
+        others = [cells for position, cells in enumerate(columns) if position != self._key_position]
+        self._has_values = self._has_values or any(map(any, others))
+        if any(map(all, others)):  # most batches have a column without gaps
+            return
+        for line, key, *cells in zip(lines, keys, *others, strict=True):
+            if key and not any(cells):
+                self._bare_rows += 1
+                self._last_bare_row = f"line {line} ({_quoted(str(key))})"
+
+    def notes(self) -> list[str]:
+        notes = []
+        if self._bare_rows and self._has_values:
+            rows = (
+                f"{self._last_bare_row} has only a key"
+                if self._bare_rows == 1
+                else f"{self._bare_rows:,} rows have only a key, the last in {self._last_bare_row}"
+            )
+            notes.append(f"{rows}; such a row is read as an entity, so remove it if it is a footer or heading")
+        if TOTAL.fullmatch(self._last_key):
+            notes.append(f"the last row becomes the entity {self._last_key!r}; if it is a sum, remove it")
+        return notes
+
+
+def _suspicious_text(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:
+    """Point out the first cell that another program may have put in place of the real value."""
+    joined = "\0".join(map(str, cells))
+    if not any(marker in joined for marker in (*NULL_MARKERS, "E+")):
+        return None
+    for line, cell in zip(lines, cells, strict=True):
+        if type(cell) is str and cell in NULL_MARKERS:
+            return (
+                f"column {column!r}, line {line}: {cell} is stored as text; if it means no value, pass --null '{cell}'"
+            )
+        if type(cell) is str and ROUNDED.match(cell):
+            return f"column {column!r}, line {line}: {cell} is stored as text, but may be a number that lost its digits"
+    return None
+
+
+def _marked_digits(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:
+    """Point out the first number behind an apostrophe. Removing it would change the keys of earlier imports."""
+    if "'" not in "".join(map(str, cells)):
+        return None
+    for line, cell in zip(lines, cells, strict=True):
+        if type(cell) is str and MARKED_DIGITS.fullmatch(cell):
+            return (
+                f"column {column!r}, line {line}: {cell} is stored with its apostrophe, so it will not match "
+                f"{cell[1:]}; if the apostrophe only marks the digits as text, remove it from the file"
+            )
+    return None
+
+
+def _guarded_formula(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:
+    """Point out the first apostrophe that keeps a spreadsheet from taking a value for a formula."""
+    if "'" not in "".join(map(str, cells)):
+        return None
+    for line, cell in zip(lines, cells, strict=True):
+        for text in cell if isinstance(cell, list) else [cell]:
+            if type(text) is str and (ESCAPED.search(text) or text.startswith(GUARDED_WHITESPACE)):
+                return (
+                    f"column {column!r}, line {line}: {_quoted(text)} is stored with its apostrophe; if the export "
+                    "only added it to guard against formulas, remove such apostrophes from the whole column"
+                )
+    return None
+
+
+def _quoted(text: str) -> str:
+    return repr(text if len(text) <= QUOTED_CHARACTERS else f"{text[:QUOTED_CHARACTERS]}...")
+
+
+KEY_CHECKS: Final[tuple[Check, ...]] = (_marked_digits, _guarded_formula)
+TEXT_CHECKS: Final[tuple[Check, ...]] = (_suspicious_text, *KEY_CHECKS)
