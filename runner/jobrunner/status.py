@@ -61,11 +61,12 @@ class JobStatus:
         errors: The last 100 failed attempts, each with the keys `attempt`, `at` and `error`.
         continued_as: If the job is done because it has called `ctx.continue_with`, the latest job of its workflow.
         waiting: A `JobWait` if the job is pending because it waits for jobs, a signal or the end of a sleep.
+        result_error: If the job is done but its result could not be stored, the reason. `result` is then None.
 
     Example:
         found = jobs.status(session, job_id)
         if found and found.status == "done":
-            print(found.result)
+            print(found.result_error or found.result)
         elif found and found.dead:
             print(found.last_error)
     """
@@ -85,6 +86,7 @@ class JobStatus:
     errors: list[dict[str, Any]]
     continued_as: int | None = None
     waiting: JobWait | None = None
+    result_error: str | None = None
 
     @property
     def finished(self) -> bool:
@@ -175,10 +177,10 @@ def read_counts(rows: list[str]) -> JobCounts:
 
 
 def read_status(text: str | None) -> JobStatus | None:
-    """Build the status from a row of mdm.get_job or mdm.get_jobs, given as JSON."""
+    """Build the status from a row of mdm.get_job or mdm.get_jobs, given as JSON. A later schema may add keys."""
     if text is None:
         return None
-    row = json.loads(text)
+    row = {name: value for name, value in json.loads(text).items() if name in JobStatus.__slots__}
     status: JobStatus = load(JobStatus, row | {"errors": row["errors"] or []})
     return status
 

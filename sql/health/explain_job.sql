@@ -42,7 +42,8 @@ begin
           where v_job.status = 'running')),
         ('done', 'finished',
           coalesce(v_job.last_error, format('done at %s%s', date_trunc('second', v_job.completed_at),
-            ', and continued as #' || nullif(mdm._latest_job(p_job_id), p_job_id)::text)), null),
+            ', and continued as #' || nullif(mdm._latest_job(p_job_id), p_job_id)::text))
+            || coalesce('; its result was not stored: ' || mdm.get_result_error(p_job_id), ''), null),
         ('failed', 'stopped',
           coalesce(v_job.last_error, format('stopped at %s', date_trunc('second', v_job.completed_at))), null),
         ('dlq', 'dead',

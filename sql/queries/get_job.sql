@@ -37,4 +37,5 @@ $$;
 comment on function mdm.get_job(bigint) is
   'Returns the state of a job without its payload, or no row if it does not exist or has been purged. progress '
   '({"done", "total", "note"}) is the last reported progress, and result the handler''s return value. errors lists the '
-  'failed attempts, each with its number, time and error.';
+  'failed attempts, each with its number, time and error. If a done job has no result, get_result_error says whether '
+  'one was lost.';

@@ -12,25 +12,26 @@ set jit = off
 set max_parallel_workers_per_gather = 0
 as $$
 declare
-  c_hint constant text := 'Pass job_ids or tenant_id, and optionally job_kinds, statuses and before.';
+  c_hint constant text := 'Pass job_ids or tenant_id, and optionally job_kinds, statuses, before and details.';
   c_limit constant int := coalesce(mdm._check_limit(p_limit, 'Use before to read more jobs page by page.'), 50);
   v_ids bigint[];
   v_tenant_id uuid;
   v_kinds text[];
   v_states mdm.job_status[];
   v_before bigint;
+  v_has_details boolean;
 begin
   perform mdm.require_isolation();
   begin
-    select f.job_ids, f.tenant_id, f.job_kinds, f.statuses, coalesce(f.before, 9223372036854775807)
-    into v_ids, v_tenant_id, v_kinds, v_states, v_before
+    select f.job_ids, f.tenant_id, f.job_kinds, f.statuses, coalesce(f.before, 9223372036854775807), f.details
+    into v_ids, v_tenant_id, v_kinds, v_states, v_before, v_has_details
     from jsonb_to_record(p_filter)
-      f (job_ids bigint[], tenant_id uuid, job_kinds text[], statuses mdm.job_status[], before bigint);
+      f (job_ids bigint[], tenant_id uuid, job_kinds text[], statuses mdm.job_status[], before bigint, details boolean);
   exception
     when invalid_text_representation or invalid_parameter_value or numeric_value_out_of_range then
       perform mdm._raise('MJ005', format('invalid filter: %s', sqlerrm), null, mdm._json_hint(p_filter, c_hint));
   end;
-  if p_filter - '{job_ids,tenant_id,job_kinds,statuses,before}'::text[] is distinct from '{}'
+  if p_filter - '{job_ids,tenant_id,job_kinds,statuses,before,details}'::text[] is distinct from '{}'
     or (v_ids is null and not p_filter ? 'tenant_id')
   then
     perform mdm._raise('MJ005', format('invalid filter: %s', coalesce(p_filter::text, 'NULL')), null, c_hint);
@@ -58,6 +59,12 @@ begin
     select to_jsonb(j) || jsonb_build_object(
       'continued_as', case when j.status = 'done' then mdm.get_successor(j.job_id) end,
       'waiting', case when j.status = 'pending' then mdm.get_job_wait(j.job_id) end)
+      -- Only on request, because jobs.find of releases before 0.11.0 raises for a key that it does not know.
+      || case
+        when v_has_details then jsonb_build_object(
+          'result_error', case when j.status = 'done' and j.result is null then mdm.get_result_error(j.job_id) end)
+        else '{}'
+      end
     from unnest(v_ids) i (id)
     cross join lateral mdm.get_job(i.id) j
     order by j.job_id desc;
@@ -69,4 +76,5 @@ comment on function mdm.get_jobs(jsonb, int) is
   'get_successor, and waiting from get_job_wait. p_filter needs job_ids (an array) or tenant_id (null for jobs without '
   'one), and may have job_kinds and statuses (arrays) and before (the last ID of the previous page). Without job_ids, '
   'a page finds done jobs without a tenant only among the next 100,000 jobs, and it can be short although more '
-  'follow. Raises MJ005 for an invalid argument.';
+  'follow. With "details": true in p_filter, each job also has result_error from get_result_error, and any keys that '
+  'later releases add. Raises MJ005 for an invalid argument.';

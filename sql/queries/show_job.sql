@@ -49,4 +49,5 @@ $$;
 comment on function mdm.show_job(bigint) is
   'Returns all details of a job, with its payload, context, progress and result redacted. progress is the last '
   'reported progress, result is the handler''s return value, errors lists the failed attempts, and traceback '
-  'belongs to the last failure. Returns no row if the job does not exist.';
+  'belongs to the last failure. Returns no row if the job does not exist. If a done job has no result, '
+  'get_result_error says whether one was lost.';

@@ -875,6 +875,7 @@ set mdm.objects_of_engine = '
   routine get_jobs 1 jsonb int4;
   routine get_payload 2 int8 int8;
   routine get_redacted_keys 1 _text;
+  routine get_result_error 1 int8;
   routine get_signal 1 text uuid;
   routine get_step 3 int8 int8 text;
   routine get_successor 1 int8;

@@ -17,7 +17,8 @@ ESSENTIALS: Final = {
 # Each heading with the names of its functions, the most used first.
 ENGINE: Final = {
     "Enqueue jobs": (
-        "enqueue_job enqueue_jobs enqueue_batch get_job get_jobs get_job_wait get_successor is_job_uncommitted "
+        "enqueue_job enqueue_jobs enqueue_batch get_job get_jobs get_job_wait get_successor get_result_error "
+        "is_job_uncommitted "
         "find_tenant"
     ),
     "Write a worker": (

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from dataclasses import replace
-from functools import partial
 from inspect import isawaitable
 from typing import Any, Final
 from uuid import UUID
 
-from jobrunner.client.queries import JOB_STATE, OF_JOB, OF_LATEST_JOB, SUCCESSOR, WAIT, WHETHER_IT_CAN_END
+from jobrunner.client.queries import JOB_STATE, OF_JOB, OF_LATEST_JOB, RESULT_ERROR, SUCCESSOR, WAIT, WHETHER_IT_CAN_END
 from jobrunner.client.transaction import query
 from jobrunner.payload.decoding import load
 from jobrunner.settings import checked_tenant_id
@@ -21,6 +20,8 @@ FIRST_PAUSE_SECONDS: Final = 0.01
 LONGEST_PAUSE_SECONDS: Final = 0.5
 PAUSE_GROWTH: Final = 1.5
 WAITING_YEAR: Final = 9999  # a job with an open wait is due then
+# The fields of JobStatus that mdm.get_job does not return.
+FIELD_QUERIES: Final = {"continued_as": SUCCESSOR, "result_error": RESULT_ERROR, "waiting": WAIT}
 
 
 class Pauses:
@@ -48,37 +49,37 @@ class _Reader:
         self._tenant_id = tenant_id if tenant_id in (None, ...) else UUID(checked_tenant_id(tenant_id))
         self._snapshot_at: str | None = None
         self.found: JobStatus | None = None
-        self.last_query: Callable[[], Any] | None = None  # adds what mdm.get_job does not return
+        self.missing: list[str] = []  # the fields of `found` that need a query of their own
 
     def poll(self) -> Any:
         sql = JOB_STATE + (WHETHER_IT_CAN_END if self._pauses else "") + (OF_LATEST_JOB if self._follow else OF_JOB)
         return query(self._transaction, sql, self._job_id, self._read)
 
-    def _add_successor(self) -> Any:
-        return query(self._transaction, SUCCESSOR, self._job_id, self._read_successor)
+    def add(self, field: str) -> Any:
+        """Read one of the `missing` fields."""
+        job = self.found
+        assert job is not None
 
-    def _read_successor(self, rows: list[int | None]) -> None:
-        if self.found is not None and rows[0] is not None:
-            self.found = replace(self.found, continued_as=rows[0])
-
-    def _add_wait(self, job: JobStatus) -> Any:
-        def read(rows: list[str | None]) -> None:
+        def read(rows: list[Any]) -> None:
             if rows[0] is not None:
-                self.found = replace(job, waiting=load(JobWait, json.loads(rows[0])))
+                value = load(JobWait, json.loads(rows[0])) if field == "waiting" else rows[0]
+                self.found = replace(job, **{field: value})
 
-        return query(self._transaction, WAIT, str(job.job_id), read)
+        return query(self._transaction, FIELD_QUERIES[field], str(job.job_id), read)
 
     def _read(self, rows: list[str]) -> float | None:
         row = json.loads(rows[0])
         job = read_status(row["job"])
         self.found = job if job and self._tenant_id in (..., job.tenant_id) else None
-        self.last_query = None
+        self.missing = []
         if self.found is None:
             return None
         if self.found.status == "done" and row["may_follow"] and not self._follow:
-            self.last_query = self._add_successor
-        elif self.found.status == "pending" and self.found.available_at.year == WAITING_YEAR and row["may_read_wait"]:
-            self.last_query = partial(self._add_wait, self.found)
+            self.missing.append("continued_as")
+        if self.found.status == "done" and self.found.result is None and row["may_read_result_error"]:
+            self.missing.append("result_error")
+        if self.found.status == "pending" and self.found.available_at.year == WAITING_YEAR and row["may_read_wait"]:
+            self.missing.append("waiting")
         if self.found.finished or self._pauses is None:
             return None
         if row["is_uncommitted"]:
@@ -105,8 +106,8 @@ def job_status(transaction: Any, job_id: str, seconds: float, *, follow: bool, t
     while pause is not None:
         time.sleep(pause)
         pause = reader.poll()
-    if reader.last_query:
-        reader.last_query()
+    for field in reader.missing:
+        reader.add(field)
     return reader.found
 
 
@@ -117,6 +118,6 @@ async def _job_status_async(reader: _Reader, first_poll: Awaitable[float | None]
     while pause is not None:
         await asyncio.sleep(pause)
         pause = await reader.poll()
-    if reader.last_query:
-        await reader.last_query()
+    for field in reader.missing:
+        await reader.add(field)
     return reader.found

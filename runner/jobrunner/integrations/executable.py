@@ -17,7 +17,7 @@ from time import monotonic
 from typing import IO, Any, Final
 
 from jobrunner.errors import PermanentError, RateLimited, Snooze
-from jobrunner.execution.outcome import VALUE_BYTES
+from jobrunner.execution.outcome import VALUE_BYTES, DroppedResult
 from jobrunner.job import Context, Handler, Job, Traits, set_traits
 from jobrunner.logs import event
 from jobrunner.platforms import SIGKILL, signal_group, unblock_pipe
@@ -199,7 +199,7 @@ def _result(stdout: Tail, ctx: Context) -> object:
     if stdout.truncated and not newline:
         reason = f"the last line of the output has over {OUTPUT_BYTES} bytes; a result may have {VALUE_BYTES}"
         event(logging.WARNING, "result_dropped", **(ctx.logger.extra or {}), reason=reason)
-        return None
+        return DroppedResult.because(reason) if line.endswith(("}", "]", '"')) else None  # other output is no result
     try:
         return json.loads(line)
     except (ValueError, RecursionError):

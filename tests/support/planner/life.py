@@ -512,6 +512,7 @@ def workflows(conn: Connection) -> Iterator[Step]:
     successor = {"job_id": job_id, "lease_no": ending["lease_no"], "job": Jsonb({"job_kind": part, "lock_key": None})}
     yield "continue_job", {PKEY}, lambda by: call(by, "continue_job", **successor)
     finish(conn, ending)
+    yield "get_result_error", {PKEY}, lambda by: call(by, "get_result_error", job_id=job_id)
     yield "get_successor", {PKEY}, lambda by: call(by, "get_successor", job_id=job_id)
     yield "_join_latest_jobs", {PKEY}, lambda by: call(by, "_join_latest_jobs", child_ids=[job_id])
     finish(conn, claim_one(conn, part))

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import suppress
 from enum import StrEnum
 from functools import partial
 from typing import Annotated, Any, Final
 
 import typer
+from psycopg.errors import InsufficientPrivilege
 
 from jobrunner.cli.actions import All, in_bulk
 from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, principal, seconds
@@ -25,10 +27,19 @@ from jobrunner.cli.filters import (
     warn_of_unknown_kind,
 )
 from jobrunner.cli.job_output import say_none, show_details, show_list
+from jobrunner.cli.output import cell
 from jobrunner.cli.session import open_session
 from jobrunner.cli.workflows import successors, successors_of_done
 from jobrunner.client.polling import Pauses
-from jobrunner.db.queries.operator import explain_job, job_history, list_jobs, retry_jobs, show_job, stop_jobs
+from jobrunner.db.queries.operator import (
+    explain_job,
+    get_result_error,
+    job_history,
+    list_jobs,
+    retry_jobs,
+    show_job,
+    stop_jobs,
+)
 from jobrunner.errors import JobrunnerError, UsageError
 
 COLUMNS: Final = {
@@ -116,7 +127,12 @@ def show_it(
             raise JobrunnerError(f"no job {job}: it never existed, was discarded, or was purged after its retention")
         reasons = session.run(explain_job(job_id=job))
         history = session.run(job_history(job_id=job))
-    show_details(found[0], history, reasons, as_json=as_json, continued_as=continued_as)
+        result_error = None
+        with suppress(InsufficientPrivilege):  # a login with single grants still finds it among the reasons
+            result_error = session.run(get_result_error(job_id=job))
+    show_details(found[0], history, reasons, as_json=as_json, continued_as=continued_as, result_error=result_error)
+    if wait is not None and result_error is not None:
+        typer.echo(f"job {job} is done, but its result was not stored: {cell(result_error, cut=None)}", err=True)
     if wait is not None and continued_as is not None:
         typer.echo(f"job {job} continued as #{continued_as}: add --follow to wait for the final result", err=True)
     if wait is not None and found[0].status != "done":

@@ -82,6 +82,11 @@ def show_job(*, job_id: int) -> Call[list[Any]]:
     return function_call("show_job", list, columns, job_id=job_id)
 
 
+def get_result_error(*, job_id: int) -> Call[str | None]:
+    """Return why the result of a done job could not be stored, or None."""
+    return function_call("get_result_error", value, job_id=job_id)
+
+
 def find_tenant(*, tenant: str) -> Call[UUID]:
     """Return the id of the tenant with this name or id. MJ005 none, or several."""
     return function_call("find_tenant", value, tenant=tenant)

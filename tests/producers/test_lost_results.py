@@ -1,0 +1,90 @@
+"""A result that could not be stored is told apart from None, wherever results are shown."""
+
+import asyncio
+import json
+
+import psycopg
+import pytest
+from psycopg.types.json import Jsonb
+
+from factories.jobs import KIND, call, claim_one, enqueue, finish, make_kind, make_tenant, value
+from installed import bind_to_tenant
+from jobrunner import Jobs
+from runnerkit import drain, run
+
+jobs = Jobs()
+TOO_LARGE = "the result has 72800 bytes, more than 65536: store it elsewhere and return a reference"
+
+
+def job_that_returned(conn, dsn, result, **options):
+    job_id = enqueue(conn, **options)
+    assert drain(dsn, {KIND: lambda job, ctx: result}).done == 1
+    return job_id
+
+
+@pytest.fixture
+def lost(conn, dsn):
+    return job_that_returned(conn, dsn, ["x" * 100] * 700)
+
+
+@pytest.mark.parametrize(
+    ("returned", "result", "reason"),
+    [
+        (None, None, None),
+        (7, 7, None),
+        (["x" * 100] * 700, None, TOO_LARGE),
+        (["\0"], None, "the result has a NUL character, which the database cannot store"),
+    ],
+)
+def test_status_and_find_give_the_reason(conn, dsn, service, returned, result, reason):
+    job_id = job_that_returned(conn, dsn, returned)
+    found = jobs.status(service, job_id)
+    assert (found.status, found.result, found.last_error, found.errors) == ("done", result, None, [])
+    assert found.result_error == reason
+    assert jobs.status(service, job_id, wait=1, follow=True) == found
+    assert jobs.find(service, ids=[job_id]) == [found]
+
+
+def test_async_status_gives_the_reason(dsn, lost):
+    async def read():
+        async with await psycopg.AsyncConnection.connect(dsn) as connection:
+            return await jobs.status(connection, lost)
+
+    assert asyncio.run(read()).result_error == TOO_LARGE
+
+
+def test_get_jobs_adds_no_key_that_would_make_earlier_releases_raise(conn, lost):
+    assert "result_error" not in value(conn, "select mdm.get_jobs(%s)", Jsonb({"job_ids": [lost]}))
+
+
+def test_status_works_without_get_result_error_or_its_grant(conn, lost):
+    with conn.transaction(force_rollback=True):
+        conn.execute("revoke execute on function mdm.get_result_error from mdm_producer")
+        conn.execute("set local role mdm_producer")
+        assert jobs.status(conn, lost).status == "done"
+        conn.execute("reset role")
+        conn.execute("drop function mdm.get_result_error")
+        assert jobs.status(conn, lost).status == "done"
+
+
+def test_commands_give_the_reason_and_succeed(dsn, lost):
+    for command in (["jobs", "show"], ["explain"]):
+        code, out, _ = run(dsn, *command, str(lost))
+        assert code == 0
+        assert f"its result was not stored: {TOO_LARGE}" in out
+    code, out, err = run(dsn, "jobs", "show", str(lost), "--json", "--wait", "1s")
+    assert code == 0
+    assert json.loads(out)["result_error"] == TOO_LARGE
+    assert TOO_LARGE in err
+
+
+def test_reason_is_redacted_and_hidden_from_other_tenants(conn, service, tenant):
+    kind = make_kind(conn, "secretive", redact=["token"])
+    job_id = enqueue(conn, kind, payload={"token": "hunter22"}, tenant_id=make_tenant(conn))
+    job = claim_one(conn, kind)
+    step = {"name": "jobrunner.dropped_result", "value": Jsonb("cannot encode hunter22")}
+    call(conn, "save_step", job_id=job_id, lease_no=job["lease_no"], **step)
+    finish(conn, job)
+    assert jobs.status(service, job_id).result_error == "cannot encode [redacted]"
+    bind_to_tenant(conn, "test_mdm_producer", tenant)
+    assert value(service, "select mdm.get_result_error(%s)", job_id) is None
