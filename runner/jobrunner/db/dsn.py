@@ -28,6 +28,7 @@ URL: Final = re.compile(
 UNREACHABLE: Final = ("08", "53", "57P")  # SQLSTATEs of a server that is stopping, starting or full
 FUNCTION_VARIABLE: Final = "JOBRUNNER_DSN_FROM"
 FUNCTION_NAME: Final = re.compile(r"\w+(\.\w+)*:\w+(\.\w+)*")
+TLS_SETTINGS: Final = ("sslmode", "sslrootcert", "sslcrl", "sslcrldir", "ssl_min_protocol_version")
 # The variables that name a database. libpq reads the others (PGPASSWORD, PGSSLMODE ...) by itself.
 PG_VARIABLES: Final = {
     "PGSERVICE": "service",
@@ -121,7 +122,10 @@ def _is_plain_function(function: Any) -> bool:
 
 
 def with_login_of(source: Dsn, dsn: str) -> Dsn:
-    """Give a DSN without a password that of a function, and its user too if it has none. A text lends nothing."""
+    """Give a DSN without a password that of a function, with the user and TLS settings that it lacks.
+
+    A text lends nothing.
+    """
     own = {key: value for key, value in conninfo_to_dict(dsn).items() if value}
     if not isinstance(source, DsnFunction) or own.keys() & {"password", "passfile", "service"}:
         return dsn
@@ -130,9 +134,23 @@ def with_login_of(source: Dsn, dsn: str) -> Dsn:
         theirs = conninfo_to_dict(source())
         if source.is_djangos and own.get("user") not in (None, theirs.get("user")):
             return dsn  # another login, whose password is in PGPASSWORD or ~/.pgpass
-        return make_conninfo(dsn, user=own.get("user") or theirs.get("user"), password=theirs.get("password"))
+        user = own.get("user") or theirs.get("user")
+        return make_conninfo(dsn, user=user, password=theirs.get("password"), **_lent_tls(own, theirs))
 
     return with_login
+
+
+def _lent_tls(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings that protect a lent password, except those that would change what the DSN asks for."""
+    lent = {key: theirs[key] for key in TLS_SETTINGS if key in theirs and key not in own}
+    mode = own.get("sslmode", "verify-full")
+    # With a root certificate, libpq verifies in any mode. And it accepts `system` only with verify-full.
+    if mode != "verify-full" and (mode != "verify-ca" or lent.get("sslrootcert") == "system"):
+        lent.pop("sslrootcert", None)
+    # A pooler on the same host often has no TLS, which is no reason to do without it for the server.
+    if lent.get("sslmode") in ("disable", "allow", "prefer") or own.get("sslrootcert") == "system":
+        lent.pop("sslmode", None)
+    return lent
 
 
 def is_sqlalchemy(given: object) -> bool:

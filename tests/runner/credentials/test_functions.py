@@ -167,6 +167,24 @@ def test_listen_dsn_borrows_the_functions_login(listen, is_djangos, expected):
 
 
 @pytest.mark.parametrize(
+    ("theirs", "own", "lent"),
+    [
+        ("sslmode=verify-full sslrootcert=/ca", "", "sslmode=verify-full sslrootcert=/ca"),
+        ("sslmode=verify-full sslrootcert=/ca", "sslrootcert=/own", "sslmode=verify-full"),
+        ("sslmode=verify-full sslrootcert=/ca", "sslmode=verify-ca", "sslrootcert=/ca"),
+        ("sslmode=verify-full sslrootcert=/ca", "sslmode=require", ""),
+        ("sslrootcert=system", "sslmode=verify-ca", ""),
+        ("sslmode=require", "sslrootcert=system", ""),
+        ("sslmode=disable", "", ""),
+    ],
+)
+def test_listen_dsn_borrows_the_tls_settings_that_it_lacks(theirs, own, lent):
+    function = DsnFunction(lambda: f"host=pool password=token {theirs}", "f")
+    found = current_dsn(with_login_of(function, f"host=direct {own}"))
+    assert conninfo_to_dict(found) == conninfo_to_dict(f"host=direct password=token {own} {lent}")
+
+
+@pytest.mark.parametrize(
     ("reason", "is_password", "remedy"),
     [
         ('password authentication failed for user "app"', True, "check the password"),
