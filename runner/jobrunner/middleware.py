@@ -157,13 +157,16 @@ def is_retried(error: BaseException, retry_on: Errors | None) -> bool:
 
 def is_from_standby(error: BaseException | None) -> bool:
     """Return whether this error, or one that caused it, is a standby's refusal to write."""
-    seen: set[int] = set()
-    while error is not None and id(error) not in seen:
-        if FROM_STANDBY in vars(error):
-            return True
-        seen.add(id(error))
+    return any(FROM_STANDBY in vars(cause) for cause in causes_of(error))
+
+
+def causes_of(error: BaseException | None) -> list[BaseException]:
+    """Return an error, followed by the chain of errors that it was raised from."""
+    chain: dict[int, BaseException] = {}
+    while error is not None and id(error) not in chain:
+        chain[id(error)] = error
         error = error.__cause__
-    return False
+    return list(chain.values())
 
 
 def _is_lost_connection(error: BaseException | None) -> bool:

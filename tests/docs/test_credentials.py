@@ -7,8 +7,9 @@ import sys
 from contextlib import closing
 from itertools import count
 from types import SimpleNamespace
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, urlencode
 
+import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
@@ -58,7 +59,11 @@ def log_in_with_token(login, current_dsn):
 
 
 def test_secret_is_read_for_each_connection(login):
-    target = Target(dsn_of(recipe("secret_dsn", lambda text: text.replace("/etc/shop-jobs", str(login.folder)))))
+    current_dsn = recipe("secret_dsn", lambda text: text.replace("/etc/shop-jobs", str(login.folder)))
+    where = conninfo_to_dict(login.dsn)
+    (login.folder / "dsn").write_text(f"postgresql://?{urlencode(where)}\n")
+    psycopg.connect(current_dsn()).close()  # as a handler does
+    target = Target(dsn_of(current_dsn))
     for change in (login.rotate, login.replace_role):
         change()
         with closing(connect(target, "test")) as connection:

@@ -12,11 +12,13 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from devkit.devserver import Server
-from factories.jobs import Connection, value
+from factories.jobs import Connection, status, value
 from runnerkit import PATH, Command, eventually, jobrunner
 from servers.cluster import running_server
 
 SECRET = "s3cret"  # every password begins with it, so that a test can look for any of them in a log
+PRIVILEGES = "mdm_worker, mdm_producer, mdm_monitor"
+GROUP = "shop"  # the role that a login may assume
 FUNCTION = "rotating:current_dsn"
 APPLICATION = """
 import os
@@ -26,7 +28,7 @@ from pathlib import Path
 HERE = Path(__file__).parent
 
 def current_dsn():
-    return (HERE / "dsn").read_text()
+    return (HERE / "dsn").read_text().strip()
 
 def connects(job, ctx):
     ctx.connection().execute("select")
@@ -57,6 +59,12 @@ def _asks_for_password(server: Server) -> bool:
     return False
 
 
+def ending(conn: Connection, job_id: int) -> str:
+    """Wait until a job has ended, and return its status."""
+    eventually(lambda: status(conn, job_id) not in ("pending", "running"))
+    return status(conn, job_id)
+
+
 class Login:
     """A role of its own. The file `dsn` in its folder has its current DSN, and `rotating.py` reads that file."""
 
@@ -75,11 +83,23 @@ class Login:
     def without_password(self) -> str:
         return make_conninfo(self._server.dsn(), user=self.user)
 
-    def replace_role(self) -> None:
+    def replace_role(self, *, assumes_role: bool = False) -> None:
         """Go on with a new role, as Vault does."""
         self.user = f"rotated_{next(_numbers)}"
-        self._conn.execute(f"create role {self.user} login in role mdm_worker, mdm_producer, mdm_monitor")
+        self._conn.execute(f"create role {self.user} login in role {GROUP if assumes_role else PRIVILEGES}")
+        if assumes_role:
+            self._conn.execute(f"alter role {self.user} set role {GROUP}")
         self.rotate()
+
+    def end_lease(self, *, assumes_role: bool = False) -> None:
+        """Replace the role, and drop the old one."""
+        old = self.user
+        self.replace_role(assumes_role=assumes_role)
+        self._conn.execute(f"drop role {old}")
+
+    def current_dsn(self) -> str:
+        """The published DSN, which is never half changed."""
+        return (self.folder / "dsn").read_text().strip()
 
     def rotate(self, password: str | None = None) -> None:
         """Set a password, by default a new one, and publish it."""
@@ -106,4 +126,5 @@ def password_server() -> Iterator[tuple[Connection, Server]]:
     """A migrated server that asks for passwords, and a superuser's connection to it."""
     with running_server(migrated=True) as server, psycopg.connect(server.dsn(), autocommit=True) as conn:
         ask_for_passwords(conn, server)
+        conn.execute(f"create role {GROUP} in role {PRIVILEGES}")
         yield conn, server

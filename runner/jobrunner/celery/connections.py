@@ -17,12 +17,15 @@ import psycopg
 
 from jobrunner.celery.current import Phase, current_run
 from jobrunner.client.default import DefaultConnection
+from jobrunner.client.dropped_role import has_dropped_role, suggests_dropped_role
 from jobrunner.client.server_error import TRANSIENT, server_error
 from jobrunner.db.connect import Target, connect, detect
+from jobrunner.db.connect_failures import RoleDropped
 from jobrunner.db.dsn import FUNCTION_VARIABLE
 from jobrunner.db.dsn_function import Dsn
 from jobrunner.db.reconnect import Backoff, OutageTracker, is_transient
 from jobrunner.deploy.api import dsn_of
+from jobrunner.deploy.django_health import check_at_checkout
 from jobrunner.errors import UsageError
 from jobrunner.execution.coroutines import running_loop
 from jobrunner.platforms import wait_for_sockets
@@ -114,9 +117,17 @@ class Connections:
 
         return self.with_outage_retries(in_transaction)
 
-    def savepoint(self) -> AbstractContextManager[Any]:
+    @contextmanager
+    def savepoint(self) -> Iterator[None]:
         """Keep a failed statement of a with block from aborting the transaction of `atomically`."""
-        return nullcontext() if _pinned.get() is None else _pinned.get().transaction()
+        pinned = _pinned.get()
+        try:
+            with nullcontext() if pinned is None else pinned.transaction():
+                yield
+        except Exception as error:
+            if pinned is not None and _is_due_to_dropped_role(error, pinned):  # so the transaction must be repeated
+                raise RoleDropped from error
+            raise
 
     # -- single statements
 
@@ -138,7 +149,7 @@ class Connections:
             return pool.borrow(pool.take())
         if django_transaction() is None:
             _reconnect(of_django)
-            return nullcontext(of_django)
+            return _borrow_from_django(of_django)
         if any(getattr(block, "_from_testcase", False) for block in of_django.atomic_blocks):
             return nullcontext(of_django)
         # An idle connection of ours would keep Django from dropping a test database.
@@ -157,8 +168,17 @@ class Connections:
         """Wait out an outage in a running task. Anywhere else, somebody is waiting for an answer."""
         run = current_run()
         if run is None or self.shared() is not None or not self.thread.may_wait:
-            return call()
+            return self.with_new_role(call)
         return Backoff(self._outages).retry_transient(call, _NEVER, lambda: run.ctx.cancelled)
+
+    def with_new_role(self, call: Callable[[], T]) -> T:
+        """Repeat a call whose connection had outlived its role. That is always safe, because the server refused it."""
+        try:
+            return call()
+        except RoleDropped:
+            if self.shared() is not None:
+                raise
+        return call()
 
     @contextmanager
     def without_outage_retries(self) -> Iterator[None]:
@@ -205,13 +225,35 @@ class _Pool:
         idle = self._idle[os.getpid()]
         try:
             yield connection
-        except BaseException:
-            connection.close()  # a time limit may have struck in the middle of a statement
+        except BaseException as error:
+            with closing(connection):  # a time limit may have struck in the middle of a statement
+                is_dropped = _is_due_to_dropped_role(error, connection)
+            if is_dropped:
+                self.close()
+                raise RoleDropped from error
             raise
         if len(idle) < MAX_IDLE_CONNECTIONS:
             idle.append(connection)
         else:
             connection.close()
+
+
+@contextmanager
+def _borrow_from_django(of_django: Any) -> Iterator[Any]:
+    """Lend Django's connection outside a transaction. Django would keep it after its role has been dropped."""
+    try:
+        yield of_django
+    except Exception as error:
+        if not _is_due_to_dropped_role(error, of_django.connection):
+            raise
+        check_at_checkout(of_django)  # the other connections of a pool have the same role
+        of_django.connection.close()
+        of_django.close()
+        raise RoleDropped from error
+
+
+def _is_due_to_dropped_role(error: BaseException, connection: Any) -> bool:
+    return isinstance(error, Exception) and suggests_dropped_role(error) and has_dropped_role(connection)
 
 
 def is_outage(error: BaseException) -> bool:

@@ -120,10 +120,14 @@ class Publisher:
                 raise
 
     def enqueue(self, outgoing: Outgoing, options: Mapping[str, Any] | None = None) -> None:
-        """Store a job outside the caller's transaction. Only connecting is repeated, so it is stored at most once."""
-        try:
+        """Store a job outside the caller's transaction. It is stored at most once, so a lost answer raises."""
+
+        def send() -> None:
             with self._connect(options or {}) as connection:
                 self._send(connection, outgoing)
+
+        try:
+            self._connections.with_new_role(send)
         except Exception as error:
             if is_outage(error) and self._connections.shared() is None:
                 raise OperationalError(str(error)) from error  # applications catch this when their broker is down

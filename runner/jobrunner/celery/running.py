@@ -25,9 +25,9 @@ from jobrunner.celery.messages import Outgoing, is_built_in, task_ids
 from jobrunner.celery.publishing import Publisher
 from jobrunner.celery.routing import attribute
 from jobrunner.errors import LeaseLost, PermanentError, RateLimited, RetryLater, Snooze, ungrouped
+from jobrunner.execution.free_retries import release_after_error
 from jobrunner.execution.inline import InlineAttempt
-from jobrunner.execution.outcome import clean
-from jobrunner.execution.standby import release_after_standby
+from jobrunner.execution.outcome import clean, without_retry
 from jobrunner.job import Context, Job
 from jobrunner.middleware import as_permanent
 
@@ -183,7 +183,7 @@ class _Attempt:
             raise self._rate_limited
         if ending.is_requeued and self._retry is None:
             self._journal.commit(State.WAITING, may_fail=False, is_redelivered=True, error="")
-            if release := release_after_standby(ending.error, self._job.last_error):
+            if release := release_after_error(ending.error, self._run.ctx, self._job.last_error):
                 raise Snooze(release.after_seconds or 0, release.text)
             raise Snooze(0, "the task was rejected with requeue")
         self._commit(ending, may_fail=self._run.retry is not None)
@@ -191,7 +191,7 @@ class _Attempt:
             text = f"{type(ending.error).__name__}: {ending.error}" if ending.error else "the task asked for a retry"
             raise RetryLater(self._retry.message.seconds_until_due(), text) from ending.error
         if ending.error and self._journal.record.state == State.FAILED:
-            raise as_permanent(ending.error)
+            raise without_retry(as_permanent(ending.error))  # not even a free one: Celery has stored the failure
         return ending.result
 
     # -- Celery's calls
@@ -207,7 +207,7 @@ class _Attempt:
                 yield
         except Exception as error:
             self._raise_if_stopped(has_failed=True)
-            if self._must_wait_for_primary(error):
+            if self._has_free_retry(error):
                 raise Reject(error, requeue=True) from error
             raise
         else:
@@ -328,14 +328,14 @@ class _Attempt:
             and not (redacts and retry.message.body != current.body)
         )
 
-    def _must_wait_for_primary(self, error: Exception) -> bool:
-        """Whether a standby has refused the task's write, and the task may run again.
+    def _has_free_retry(self, error: Exception) -> bool:
+        """Whether the task has met a standby, a refused login or a dropped role, and may run again.
 
         Without acks_late it may not: Celery promises that such a task starts at most once.
         """
         if not self._delivery.acks_late or isinstance(error, TaskPredicate):  # a retry is the task's own decision
             return False
-        return release_after_standby(error, self._job.last_error) is not None
+        return release_after_error(error, self._run.ctx, self._job.last_error) is not None
 
     def _is_traced(self, task: Any) -> bool:
         """Tell the tracer's call of the task from a direct or eager one."""

@@ -16,9 +16,10 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.errors import ConnectionTimeout, Diagnostic, QueryCanceled
 
+from jobrunner.client.dropped_role import has_dropped_role
 from jobrunner.db.connect_failures import DsnError
 from jobrunner.db.dsn_function import Dsn, current_dsn
-from jobrunner.db.lockout import LoginRecord, fixed_password
+from jobrunner.db.lockout import LoginRecord, fixed_password, may_be_fixed
 from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.logs import event
 from jobrunner.util.libpq_settings import configured
@@ -161,14 +162,24 @@ def connect(target: Target, name: str, *, lock_seconds: float = 0, **overrides: 
     params["client_encoding"] = "utf8"
     try:
         conn = JobConnection.connect("", autocommit=True, **params)
+        if target.logins.awaits_new_role:
+            _refuse_dropped_role(conn)
     except psycopg.OperationalError as error:
-        target.logins.failed(error, fixed_password(target.dsn, dsn, error))
+        target.logins.failed(error, fixed_password(target.dsn, dsn, error), is_user_fixed=may_be_fixed(target.dsn))
         raise
-    target.logins.succeeded()
+    target.logins.succeeded(conn.info.user)
     conn.add_notice_handler(partial(_log_warning, name))
     if target.pooler:
         conn.prepare_threshold = None
     return conn
+
+
+def _refuse_dropped_role(conn: JobConnection) -> None:
+    """A pooler goes on accepting a dropped role, and gives it the server connections that are still open."""
+    user = conn.info.user
+    if has_dropped_role(conn):
+        conn.close()
+        raise psycopg.OperationalError(f'role "{user}" does not exist, although a pooler still accepts it')
 
 
 def _log_warning(name: str, notice: Diagnostic) -> None:

@@ -11,6 +11,7 @@ from typing import Final
 
 import psycopg
 
+from jobrunner.client.server_error import server_error
 from jobrunner.db.call import first_line
 
 LOGIN_REFUSED: Final = re.compile(
@@ -23,6 +24,8 @@ PASSWORD_REFUSED: Final = re.compile(
     '(?<!Peer )(?<!Ident )(?<!certificate )(?<!GSSAPI )(?<!SSPI )(?<!"trust" )authentication failed'
     "|access token|password that was provided|(?i:(wrong|incorrect|invalid) password)"
 )
+# asyncpg and pg8000 do report a SQLSTATE. PgBouncer uses the first of these, and the server the second for CONNECT.
+AMBIGUOUS_REFUSALS: Final = ("08P01", "42501")
 SERVER_FULL: Final = re.compile("too many|connection slots|no more connections")
 TOKEN_REFUSED: Final = "check the password or token, which may have expired; --dsn-from gets a new one for each login"
 # Part of the message of the server or libpq -> the remedy. Messages in other languages get NOT_REACHED.
@@ -56,6 +59,13 @@ class DsnError(psycopg.OperationalError):
         self.raised = raised  # not its __cause__, which a traceback would show
 
 
+class RoleDropped(psycopg.OperationalError):
+    """A connection was closed because its role has been dropped. As after any lost connection, a retry may succeed."""
+
+    def __init__(self, message: str = "the role of the connection has been dropped") -> None:
+        super().__init__(message)
+
+
 def is_login_refused(error: psycopg.Error) -> bool:
     """Return whether the server is up but rejects the credentials, as it does once a password or token has expired."""
     if error.sqlstate is not None or isinstance(error, DsnError):
@@ -70,6 +80,21 @@ def is_login_refused(error: psycopg.Error) -> bool:
     user = re.escape(error.pgconn.user.decode(errors="replace"))
     is_about_login = re.search(rf"password|[^\w\s]\s?{user}\s?[^\w\s]", reason, re.IGNORECASE)
     return bool(is_about_login) and not SERVER_FULL.search(reason)
+
+
+def suggests_refused_login(error: BaseException) -> bool:
+    """Like `is_login_refused`, for the error of any driver. A pool of psycopg hides a refusal behind a timeout."""
+    library = str(type(error).__module__).partition(".")[0]
+    if library == "psycopg_pool":
+        return type(error).__name__ == "PoolTimeout"
+    if isinstance(error, psycopg.OperationalError):
+        return is_login_refused(error)
+    if library not in ("psycopg2", "asyncpg", "pg8000"):
+        return False
+    sqlstate = server_error(error).sqlstate
+    if sqlstate and sqlstate not in AMBIGUOUS_REFUSALS:
+        return sqlstate.startswith("28")
+    return LOGIN_REFUSED.search(str(error)) is not None
 
 
 def is_password_refused(error: psycopg.Error) -> bool:

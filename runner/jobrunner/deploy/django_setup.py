@@ -16,12 +16,12 @@ from typing import Any, Final
 from jobrunner.client.default import awaited
 from jobrunner.deploy.django_health import check_at_checkout, check_before_use, is_idle, note_answer
 from jobrunner.deploy.django_reconnects import handler_type, reconnects
+from jobrunner.execution.orm_errors import ask_and_mark, is_worth_asking, mark_if_evident
 from jobrunner.execution.orm_statements import expire_after_error
-from jobrunner.execution.standby import mark_after_asking, mark_if_standby, may_be_from_standby
 from jobrunner.job import Context, Handler, Job
 
 APP: Final = "jobrunner.django"  # as a module of --handlers, it stands for all handlers of the project
-ON_STANDBY: Final = "jobrunner_on_standby"  # an attribute of Django's connection: the driver's one to drop
+UNUSABLE: Final = "jobrunner_unusable"  # an attribute of Django's connection: the driver's one to drop
 
 
 def is_used() -> bool:
@@ -62,11 +62,11 @@ def with_fresh_connections(handler: Handler) -> Handler:
         finally:
             handler_type.reset(token)
             db.reset_queries()
-            _drop_standbys(db.connections)
+            _drop_unusable(db.connections)
             db.close_old_connections()
 
     def close_all() -> None:
-        _drop_standbys(db.connections)
+        _drop_unusable(db.connections)
         db.connections.close_all()
 
     async def run_async(job: Job, ctx: Context) -> Any:
@@ -91,15 +91,15 @@ def _watch_statements(connection: Any, **_: object) -> None:
 
 
 def _execute(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
-    """Run a statement, and note that the server has answered, or that it is a standby."""
+    """Run a statement, and note that the server has answered, or that the connection has to be replaced."""
     connection = context["connection"]
     try:
         result = execute(sql, params, many, context)
     except Exception as error:
         expire_after_error(connection.connection)
-        if mark_if_standby(error, connection.connection):
-            setattr(connection, ON_STANDBY, connection.connection)
-        elif may_be_from_standby(error):
+        if mark_if_evident(error, connection.connection):
+            setattr(connection, UNUSABLE, connection.connection)
+        elif is_worth_asking(error):
             _ask_at_rollback(error, connection)
         raise
     note_answer(connection)
@@ -107,23 +107,28 @@ def _execute(execute: Callable[..., Any], sql: Any, params: Any, many: bool, con
 
 
 def _ask_at_rollback(error: BaseException, connection: Any) -> None:
-    """Find out whether a pooler hides a standby. Django has no signal for a rollback, so this replaces the next one."""
+    """Ask the server for the cause of an error. Django has no signal for a rollback, so this replaces the next one."""
+
+    def ask() -> None:
+        must_replace = ask_and_mark(error, connection.connection)
+        if must_replace:
+            setattr(connection, UNUSABLE, connection.connection)
 
     def rollback() -> None:
         del connection.rollback
         connection.rollback()
-        mark_after_asking(error, connection.connection)
+        ask()
 
     if not connection.autocommit:
         connection.rollback = rollback
     elif is_idle(connection.connection):  # as after a BEGIN of the handler's own
-        mark_after_asking(error, connection.connection)
+        ask()
 
 
-def _drop_standbys(connections: Any) -> None:
-    """Close the connections that refused a write. They pass Django's health check, and a pool would keep them."""
+def _drop_unusable(connections: Any) -> None:
+    """Close the connections to a standby, and those without a role. Django or its pool would keep them."""
     for connection in connections.all(initialized_only=True):
-        refusing = vars(connection).pop(ON_STANDBY, None)
+        refusing = vars(connection).pop(UNUSABLE, None)
         if refusing is not None and refusing is connection.connection:
             refusing.close()
             connection.close()

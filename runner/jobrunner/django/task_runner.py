@@ -17,8 +17,8 @@ from django.utils import timezone
 from jobrunner.django.task_api import api_of
 from jobrunner.django.task_results import RAISED, STARTED, fetch, result_of, task_of, update
 from jobrunner.errors import Cancelled, LeaseLost, PayloadError, Snooze, ungrouped
+from jobrunner.execution.free_retries import release_after_error
 from jobrunner.execution.outcome import TRACEBACK_CHARACTERS
-from jobrunner.execution.standby import release_after_standby
 from jobrunner.job import Context, Job
 from jobrunner.middleware import Errors, is_retried
 from jobrunner.payload.parameters import signature_of, wait_for_newer_runner
@@ -49,7 +49,7 @@ def run_task(job: Job, ctx: Context, *, sender: type, retry_on: Errors | None) -
             raise
         result.errors.append(api.base.TaskError(**_record(error, job, ctx)))
         is_final = job.attempts >= job.max_attempts or not is_retried(error, retry_on)
-        if is_final and not release_after_standby(error, job.last_error):
+        if is_final and not release_after_error(error, ctx, job.last_error):
             finished("FAILED")
         raise
     update(result, _return_value=value)

@@ -347,6 +347,14 @@ class Attempt(ABC):
         """Whether every further statement in the job's transaction fails."""
         return self.transaction in (Transaction.ABORTED, Transaction.LOST)
 
+    def needs_login_check(self, error: BaseException | None) -> bool:
+        """Return whether the runner's own login could be the cause of a handler's error. A test has no such login."""
+        return False
+
+    def check_login(self, error: BaseException) -> str | None:
+        """Return the problem of that login, if it is the cause. This may block."""
+        return None
+
     def close(self, outcome: Outcome) -> Outcome:
         """Correct the handler's outcome with what only the context knows.
 

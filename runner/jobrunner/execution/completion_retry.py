@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import Final
 
+from jobrunner.client.dropped_role import proves_dropped_role
 from jobrunner.client.server_error import server_error
 
 COMPLETER_SECONDS: Final = 60.0
@@ -64,7 +65,7 @@ class CompletionRetry:
         return True
 
     def _accept(self, error: Exception) -> bool:
-        if not server_error(error).is_rejection:
+        if not server_error(error).is_rejection or proves_dropped_role(error):
             return False
         self.record(error)
         return not self.is_exhausted

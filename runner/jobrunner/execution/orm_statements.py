@@ -1,7 +1,7 @@
 """Lets the application's own connections recover from a prepared statement that a migration has outdated.
 
 psycopg forgets its prepared statements at a rollback. In autocommit mode there is none, so the error would come back in
-every later job. The ORMs' error hooks, in `standby.py` and `deploy/django_setup.py`, therefore call this.
+every later job. The ORMs' error hooks, in `orm_errors.py` and `deploy/django_setup.py`, therefore call this.
 """
 
 from __future__ import annotations

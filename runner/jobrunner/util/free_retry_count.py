@@ -18,6 +18,7 @@ class FreeRetry(Enum):
     """Why a retry is free. The value starts the reason, and forms one word with the count, which redaction keeps."""
 
     STANDBY = "ReadOnlyStandby"
+    LOGIN = "LoginLost"
     HOOK = "LifespanEnded"
     OLD_RUNNER = "NeedsNewerRunner"
 

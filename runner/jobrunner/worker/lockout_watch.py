@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import logging
-from time import monotonic
 
 from psycopg.pq import TransactionStatus
 
-from jobrunner.db import lockout
-from jobrunner.db.lockout import DROPPED_ROLE, LockoutError
+from jobrunner.db.lockout import LockoutError
 from jobrunner.logs import event
-from jobrunner.worker.claim.fetcher import Fetcher
 from jobrunner.worker.commit.committer import Committer
 from jobrunner.worker.commit.completer import Completer
 from jobrunner.worker.config import RunnerConfig
@@ -26,14 +23,12 @@ class LockoutWatch:
         config: RunnerConfig,
         leases: Leases,
         workers: Workers,
-        fetcher: Fetcher,
         completer: Completer,
         committer: Committer,
     ) -> None:
         self._config = config
         self._leases = leases
         self._workers = workers
-        self._fetcher = fetcher
         self._completer = completer
         self._committer = committer
         self._was_locked_out = False
@@ -61,6 +56,4 @@ class LockoutWatch:
     def _lockout(self) -> LockoutError | None:
         if self._config.embedded or self._config.outlasts_lockout:
             return None
-        if monotonic() - self._fetcher.role_dropped_at >= lockout.LOCKOUT_SECONDS:
-            return LockoutError(DROPPED_ROLE)
         return self._config.target.logins.lockout

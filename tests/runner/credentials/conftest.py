@@ -11,6 +11,7 @@ def guarded_server():
     with password_server() as (conn, server):
         for kind in ("connects", "waits"):
             make_kind(conn, kind, max_attempts=1, stale_ttl="15 seconds")
+        conn.execute("create table public.effect (job_id bigint); grant all on public.effect to mdm_worker")
         yield conn, server
 
 

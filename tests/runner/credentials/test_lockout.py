@@ -127,21 +127,24 @@ def test_outcome_that_cannot_be_stored_does_not_delay_the_exit(admin, login, imp
     assert said(lines, "jobs_left_to_recovery") == [{"count": 1, "job_ids": str(waiting)}]
 
 
-def test_dropped_role_ends_the_runner_after_its_outcomes_are_stored_with_the_new_one(admin, login, impatient, lines):
-    handlers, old = Handlers(), login.user
-    waiting = enqueue(admin, "waits")
-    with serving("", handlers, target=Target(dsn_of(lambda: login.dsn)), listen=None, concurrency=2) as served:
+@pytest.mark.parametrize("assumes_role", [False, True])
+@pytest.mark.parametrize("is_djangos", [False, True])
+def test_dropped_role_that_is_fixed_ends_the_runner_after_its_handlers(
+    admin, login, impatient, lines, assumes_role, is_djangos
+):
+    handlers = Handlers()
+    login.replace_role(assumes_role=assumes_role)
+    target = Target(DsnFunction(login.current_dsn, "Django", is_djangos=True) if is_djangos else login.dsn)
+    enqueue(admin, "waits")
+    with serving("", handlers, target=target, listen=None, concurrency=2) as served:
         assert handlers.started.wait(60)
-        login.replace_role()
-        admin.execute(f"drop role {old}")
-        eventually(lambda: said(lines, "restart_needed"))
-        before = job(admin, waiting)["heartbeat_at"]
-        served.pool._heartbeat.wake()
-        eventually(lambda: job(admin, waiting)["heartbeat_at"] != before)
+        admin.execute(f"drop role {login.user}")
+        later = enqueue(admin, "connects")
+        eventually(lambda: said(lines, "restart_needed") and not served.pool.ready)
         handlers.go.set()
         served.end()
     assert "has been dropped" in str(served.error)
-    assert status(admin, waiting) == "done"
+    assert job(admin, later)["attempts"] == 0
 
 
 def test_session_whose_role_was_dropped_fails_only_one_transaction(admin, login):
@@ -224,7 +227,7 @@ def test_supervisor_whose_next_child_cannot_log_in_exits(admin, login):
         assert runner.end() == 4
 
 
-def test_supervisor_that_can_log_in_replaces_a_child_whose_role_was_dropped(admin, login):
+def test_child_with_a_function_outlives_its_role(admin, login):
     login.shorten_lockout()
     old = login.user
     with login.command("", *RUN, "--processes", "1", "--dsn-from", FUNCTION) as runner:
@@ -233,5 +236,6 @@ def test_supervisor_that_can_log_in_replaces_a_child_whose_role_was_dropped(admi
         admin.execute(f"drop role {old}")
         job_id = enqueue(admin, "connects")
         eventually(lambda: status(admin, job_id) == "done")
+        assert len(runner.events("runner_started")) == 1
         runner.signal(TERM)
         assert runner.end() == 0

@@ -16,6 +16,7 @@ from devkit.demo.ports import free_port
 from devkit.devbinaries import debian_bin, own
 from devkit.devserver import Server
 from factories.jobs import Connection, enqueue, make_kind, statuses, value
+from jobrunner.client.dropped_role import REQUIRE_ROLE
 from runnerkit import eventually, jobrunner
 from servers.certificates import self_signed
 from servers.cluster import crash, debian_server, end_sessions, missing
@@ -91,7 +92,7 @@ class Site:
     def count_tests(self) -> int:
         """Return how often Django or its pool has tested a connection since the server's start."""
         lines = (self.server.base / "log").read_text().splitlines()
-        return sum(line.rstrip().endswith(("statement: SELECT 1", "statement:")) for line in lines)
+        return sum(line.rstrip().endswith(("statement: SELECT 1", "statement:", REQUIRE_ROLE)) for line in lines)
 
 
 @pytest.fixture(scope="module")

@@ -15,11 +15,15 @@ class Scheduled(NamedTuple):
 
 
 def run_schedules() -> Call[Scheduled]:
-    """Enqueue the jobs of due schedules, and make the jobs due whose waits are over."""
+    """Enqueue the jobs of due schedules, and make the jobs due whose waits are over.
+
+    Reading `session_user` fails the whole call if the login has been dropped. Otherwise a schedule would get the error.
+    """
     return Call(
         """select s.jobs + w.jobs,
              coalesce(date_part('epoch', least(s.next_at, w.next_at) - clock_timestamp()), 'infinity')
-           from mdm.run_schedules() s, mdm.resolve_waits() w""",
+           from mdm.run_schedules() s, mdm.resolve_waits() w
+           where session_user is not null""",
         lambda rows: Scheduled._make(rows[0]),
     )
 

@@ -192,7 +192,7 @@ class Committer(Service):
 
     def _recover(self, group: Group, failure: CommitFailure) -> list[Group]:
         """Take out the job that may have caused a failure, or else halve the group to find it."""
-        if failure.cause is Cause.READ_ONLY:
+        if failure.cause is Cause.BAD_SESSION:
             raise failure.error
         if isinstance(failure.error, CancelIgnored):  # the culprit is unknown, and each halving would take as long
             self._unshared_until[group[0].lease.row.job_kind] = monotonic() + UNSHARED_SECONDS

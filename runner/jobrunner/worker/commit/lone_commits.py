@@ -177,7 +177,7 @@ class LoneCommits:
         began = monotonic()
         try:
             result = self._commit(session, pending)
-            if isinstance(result, CommitFailure) and result.cause is Cause.READ_ONLY:
+            if isinstance(result, CommitFailure) and result.cause is Cause.BAD_SESSION:
                 raise result.error
         except psycopg.Error as error:
             pause_seconds = backoff.seconds_after(error)
@@ -230,6 +230,8 @@ class LoneCommits:
         """End the job, or return the pause before its statements are sent again."""
         job = pending.job
         error = failure.error
+        if failure.is_completion_refused:
+            self._runtime.reporter.refusals.add(job.lease)
         if failure.has_purged_job:
             return self._end(pending, outcome_of(lease_lost(error)))
         if job.lease.is_lost or failure.cause is Cause.LEASE_LOST:

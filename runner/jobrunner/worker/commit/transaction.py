@@ -14,8 +14,10 @@ from typing import Final
 import psycopg
 from psycopg.pq import TransactionStatus
 
+from jobrunner.client.dropped_role import suggests_dropped_role
 from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from jobrunner.db.call import Call
+from jobrunner.db.connect_failures import RoleDropped
 from jobrunner.db.libpq import Statement
 from jobrunner.db.queries.worker import finish_job, finish_jobs_atomically, finish_or_wait
 from jobrunner.db.reconnect import is_transient
@@ -37,7 +39,7 @@ class Cause(Enum):
     STATEMENT = auto()  # a statement or deferred check of a job has failed
     CONFLICT = auto()  # with the locks of another transaction
     INTERRUPTED = auto()  # by a cancellation, a timeout, a lost connection or another transient error
-    READ_ONLY = auto()  # as is the whole server, after a failover
+    BAD_SESSION = auto()  # it led to a read-only server, or its role has been dropped; a new connection may work
     LEASE_LOST = auto()
     REJECTED = auto()  # the completion, for example by a trigger on the audit log
     UNKNOWN = auto()  # the answer to the commit is lost
@@ -58,6 +60,11 @@ class CommitFailure:
     error: psycopg.Error
     in_write: bool = False  # among the recorded statements and their deferred checks
     culprit: int | None = None  # the index of the job whose statement was running
+
+    @property
+    def is_completion_refused(self) -> bool:
+        """Whether the writes went through, and the completion did not."""
+        return not self.in_write and self.cause in (Cause.REJECTED, Cause.CONFLICT, Cause.INTERRUPTED)
 
     @property
     def has_purged_job(self) -> bool:
@@ -104,7 +111,11 @@ def commit(
         session.rollback()
         if result.error.sqlstate == READ_ONLY and _is_read_only(session):
             session.close()  # a new connection finds the primary
-            return replace(result, cause=Cause.READ_ONLY)
+            return replace(result, cause=Cause.BAD_SESSION)
+        if suggests_dropped_role(result.error):
+            session.close_if_role_dropped()
+            if session.has_lost_role:
+                return replace(result, cause=Cause.BAD_SESSION, error=RoleDropped())
     return result
 
 

@@ -71,10 +71,10 @@ class BulkJobContext(JobContext):
             return self.load_jobs(call)
         return await self._runtime.shared_sessions.run(partial(self.load_jobs, call))
 
-    @property
-    def may_block(self) -> bool:
-        """Whether `end` uses the database."""
-        return self.has_used_connection or self.writes is not None
+    def may_block(self, call: BulkCall, outcome: Outcome) -> bool:
+        """Return whether `end` may use the database."""
+        errors = [outcome.error, *call.errors.values()]
+        return self.has_used_connection or self.writes is not None or any(map(self.needs_login_check, errors))
 
     def end(self, call: BulkCall, outcome: Outcome) -> BulkResult:
         """Commit the writes together with the jobs that have succeeded, or roll them back."""

@@ -62,7 +62,7 @@ class BulkExecutor:
                 outcome = released("the application cancelled the task", after_seconds=1)
                 self._completer.release_unstarted(lease.members, outcome.text)
             end = partial(context.end, call, outcome)
-            if context.may_block:
+            if context.may_block(call, outcome):
                 await event_loop.in_thread(self._complete, lease, bisection, call, end)
             else:
                 self._complete(lease, bisection, call, end)

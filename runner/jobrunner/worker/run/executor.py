@@ -12,8 +12,8 @@ from typing import Final, cast
 
 from jobrunner.db.session import Session
 from jobrunner.execution.attempt import UNCOMMITTED
+from jobrunner.execution.orm_errors import watch_sqlalchemy
 from jobrunner.execution.outcome import DONE, Outcome, Verdict, await_outcome, failed, released, run_handler
-from jobrunner.execution.standby import watch_sqlalchemy
 from jobrunner.execution.writes import Writes
 from jobrunner.integrations.spans import job_span, tracing
 from jobrunner.job import Job, job_builder
@@ -82,7 +82,7 @@ class Executor:
             record(context.forced_outcome or outcome)
         if isinstance(outcome.error, asyncio.CancelledError) and self._runtime.event_loop.is_cancelled_by_owner:
             outcome = released("the application cancelled the task", after_seconds=1)
-        if context.has_used_connection:
+        if context.has_used_connection or (outcome.error is not None and context.needs_login_check(outcome.error)):
             await self._runtime.event_loop.in_thread(self._complete, lease, context, outcome)
         else:
             self._complete(lease, context, outcome)

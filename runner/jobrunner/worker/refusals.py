@@ -1,0 +1,44 @@
+"""Remembers the jobs whose outcomes the database has refused since a job was last finished."""
+
+from __future__ import annotations
+
+import threading
+from math import inf
+from time import monotonic
+from typing import Final
+
+from jobrunner.worker.leases import Lease
+
+SEVERAL: Final = 3
+MAX_JOBS: Final = 1000
+# After this long, real jobs are tried again. Otherwise bad jobs at the head of the queue could block it for good.
+MEMORY_SECONDS: Final = 300.0
+
+
+class Refusals:
+    """Safe to use from any thread."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._leases: dict[int, Lease] = {}  # by job, oldest first
+        self._latest_at = -inf
+
+    @property
+    def several(self) -> list[Lease]:
+        """The refused jobs, if there are enough of them to suggest a common cause."""
+        if len(self._leases) < SEVERAL or monotonic() - self._latest_at > MEMORY_SECONDS:
+            return []
+        with self._lock:
+            return list(self._leases.values())
+
+    def add(self, *leases: Lease) -> None:
+        with self._lock:
+            self._latest_at = monotonic()
+            self._leases.update((lease.row.id, lease) for lease in leases)
+            while len(self._leases) > MAX_JOBS:
+                del self._leases[next(iter(self._leases))]
+
+    def clear(self) -> None:
+        if self._leases:
+            with self._lock:
+                self._leases.clear()

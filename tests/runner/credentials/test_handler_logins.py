@@ -1,0 +1,111 @@
+"""When a handler's own login is refused, the runner's login decides whose fault that is."""
+
+import asyncio
+from dataclasses import make_dataclass
+
+import asyncpg
+import pg8000.dbapi
+import psycopg
+import psycopg2
+import psycopg_pool
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from factories.jobs import enqueue, job
+from jobrunner import Jobs, PermanentError
+from jobrunner.db.connect import Target
+from jobrunner.db.reconnect import OutageTracker
+from jobrunner.worker import login_check
+from jobrunner.worker.login_check import LoginCheck, find_symptom
+from rotation import ending
+from runnerkit import eventually, serving
+
+pytestmark = pytest.mark.slow
+
+
+def error_of(call):
+    with pytest.raises(Exception) as raised:
+        call()
+    return raised.value
+
+
+def test_refusal_is_recognized_with_every_driver(login):
+    where = conninfo_to_dict(login.dsn)
+    wrong = {"user": login.user, "password": "wrong"}
+
+    def pooled():
+        with psycopg_pool.ConnectionPool(login.dsn, kwargs=wrong, min_size=1, open=False) as pool:
+            pool.getconn(timeout=0.01)
+
+    for call in (
+        lambda: psycopg.connect(login.dsn, **wrong),
+        lambda: psycopg2.connect(login.dsn, **wrong),
+        lambda: pg8000.dbapi.connect(unix_sock=f"{where['host']}/.s.PGSQL.{where['port']}", **wrong),
+        lambda: asyncio.run(asyncpg.connect(host=where["host"], port=where["port"], **wrong)),
+        pooled,
+    ):
+        assert find_symptom(error_of(call))
+    assert not find_symptom(error_of(lambda: psycopg.connect(login.dsn, port=1)))
+    assert not find_symptom(OSError("SMTP authentication failed"))
+
+
+@pytest.mark.parametrize("way", ["plain", "async", "retry_on", "bulk"])
+def test_job_is_released_and_claims_stop_if_the_runner_is_refused_too(admin, login, way):
+    jobs, dsn, first = Jobs(), login.dsn, login.password
+
+    def plain():
+        if not job(admin, job_id)["releases"]:
+            login.rotate()
+        psycopg.connect(dsn).close()
+
+    async def coroutine():
+        plain()
+
+    async def bulk(items):
+        plain()
+
+    if way == "bulk":
+        jobs.bulk(make_dataclass("Item", []), name="connects")(bulk)
+    else:
+        jobs.handler("connects", retry_on=KeyError if way == "retry_on" else None)(
+            coroutine if way == "async" else plain
+        )
+    job_id = enqueue(admin, "connects")
+    with serving(dsn, jobs, listen=None) as served:
+        reason = eventually(lambda: job(admin, job_id)["last_error"])
+        assert reason.startswith("released: LoginLost_1: the runner cannot log in")
+        assert not served.pool.ready
+        eventually(lambda: served.pool.fetcher.backoff.failing)
+        login.rotate(first)
+        assert ending(admin, job_id) == "done"
+    assert job(admin, job_id)["releases"] == 1
+
+
+@pytest.mark.parametrize("case", ["runner can log in", "permanent", "twenty times"])
+def test_other_refusals_fail_the_job(admin, login, case):
+    def handler(job, ctx):
+        if case != "runner can log in":
+            login.rotate()
+        error = error_of(lambda: psycopg.connect(login.dsn, password="wrong"))
+        raise (PermanentError if case == "permanent" else RuntimeError)("no report") from error
+
+    job_id = enqueue(admin, "connects")
+    if case == "twenty times":
+        admin.execute("update mdm.aa_job set last_error = 'released: LoginLost_20: refused' where id = %s", [job_id])
+    with serving(login.dsn, {"connects": handler}, listen=None) as served:
+        assert ending(admin, job_id) == "dlq"
+        assert served.pool.ready == (case == "runner can log in")
+
+
+def test_logins_are_a_second_apart_and_a_new_error_gets_a_new_one(login, monkeypatch):
+    clock, logins, dsn = [0.0], [], login.dsn
+    monkeypatch.setattr(login_check, "monotonic", lambda: clock[-1])
+    monkeypatch.setattr(login_check, "sleep", lambda seconds: clock.append(clock[-1] + seconds))
+    check = LoginCheck(Target(lambda: logins.append(clock[-1]) or dsn), OutageTracker(), lambda: None)
+    of_stranger = error_of(lambda: psycopg.connect(dsn, user="stranger"))
+    assert not any(check.explain(of_stranger, started_at=0) for _ in range(50))
+    assert clock[-1] == 0
+    login.rotate()
+    own = error_of(lambda: psycopg.connect(dsn))
+    assert all(check.explain(own, started_at=0) for _ in range(50))
+    assert logins == [0, 1]
