@@ -1,4 +1,4 @@
-"""What weeks in production do to one runner: the application migrates twice, and the password changes several times."""
+"""What weeks in production do to one runner: the application migrates twice, and passwords and roles are replaced."""
 
 from __future__ import annotations
 
@@ -13,13 +13,48 @@ from factories.jobs import call, value
 from rotation import FUNCTION, SECRET, Login, password_server
 from runnerkit import TERM, eventually, faults
 
-KIND: Final = "read_item"
+KINDS: Final = ("read_item", "read_with_django", "read_with_sqlalchemy")
 HANDLERS: Final = """
-def read_item(job, ctx):
-    ctx.connection().execute("select * from public.item where id = %s", (1,)).fetchone()
-    ctx.connection().execute("insert into public.effect (job_id, part) values (%s, 0)", (job.id,))
+import django, psycopg, sqlalchemy
+from django.conf import settings
+from django.db import connection, transaction
+from sqlalchemy.orm import Session
+from rotating import current_dsn
 
-HANDLERS = {"read_item": read_item}
+settings.configure(DATABASES={"default": {"ENGINE": "leased", "NAME": "mdm", "CONN_MAX_AGE": None}})
+django.setup()
+engine = sqlalchemy.create_engine(
+    "postgresql+psycopg://", creator=lambda: psycopg.connect(current_dsn(), prepare_threshold=None)
+)
+
+def work(execute, job):
+    execute("select * from public.item where id = %s", (1,))
+    execute("select pg_sleep(%s)", (0.02,))  # so that a dropped role interrupts some jobs
+    execute("insert into public.effect (job_id, part) values (%s, 0)", (job.id,))
+
+def read_item(job, ctx):
+    work(ctx.connection().execute, job)
+
+def read_with_django(job, ctx):
+    with transaction.atomic():
+        work(connection.cursor().execute, job)
+        ctx.finish(connection)
+
+def read_with_sqlalchemy(job, ctx):
+    with Session(engine) as session, session.begin():
+        work(session.connection().exec_driver_sql, job)
+        ctx.finish(session)
+
+HANDLERS = {each.__name__: each for each in (read_item, read_with_django, read_with_sqlalchemy)}
+"""
+DJANGO_BACKEND: Final = """
+from django.db.backends.postgresql import base
+from psycopg.conninfo import conninfo_to_dict
+from rotating import current_dsn
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    def get_connection_params(self):
+        return super().get_connection_params() | conninfo_to_dict(current_dsn())
 """
 APPLICATION: Final = """
     create table public.item (id int primary key, price int);
@@ -35,19 +70,23 @@ OLDER_TRANSACTIONS: Final = "select count(*) from pg_stat_activity where usename
 def run(world: World, _: Connection) -> None:
     with password_server() as (conn, server), TemporaryDirectory(prefix="chaos-") as folder:
         conn.execute(TABLE + APPLICATION)
-        register(conn, KIND)
+        register(conn, *KINDS)
         login = Login(conn, server, Path(folder))
         (login.folder / "items.py").write_text(HANDLERS)
-        producer = by_psycopg(server, [KIND], 0.01)
-        passwords = 2 if world.quick else 10
-        with login.command("", "--dsn-from", FUNCTION, "--handlers", "items", "--kinds", KIND) as runner:
+        (login.folder / "leased").mkdir()
+        (login.folder / "leased" / "base.py").write_text(DJANGO_BACKEND)
+        producer = by_psycopg(server, list(KINDS), 0.01)
+        rounds = 2 if world.quick else 10
+        with login.command("", "--dsn-from", FUNCTION, "--handlers", "items", "--kinds", ",".join(KINDS)) as runner:
             producer.start()
             for migration in MIGRATIONS:
                 _let_jobs_run(conn)
                 conn.execute(migration)
-                for _round in range(passwords):
+                for number in range(rounds):
                     _let_jobs_run(conn)
                     _change_password(conn, login)
+                    _let_jobs_run(conn)
+                    login.end_lease(assumes_role=number % 2 == 0)
             _let_jobs_run(conn)
             producer.stop()
             eventually(lambda: not value(conn, COUNT, ["pending", "running", "failed"]))
@@ -58,8 +97,11 @@ def run(world: World, _: Connection) -> None:
         retried = conn.execute("select id, last_error from mdm.aa_job where attempts <> 1").fetchall()
         world.expect(not retried, f"{len(retried)} jobs needed another attempt, such as {retried[:3]}")
         judge_keys(world, conn, producer.committed, producer.rolled_back)
-        outcomes = dict(judge(world, conn, {KIND: "effect"}))
-        print(f"  {len(MIGRATIONS)} migrations, {len(MIGRATIONS) * passwords} new passwords; jobs: {outcomes}")
+        outcomes = dict(judge(world, conn, dict.fromkeys(KINDS, "effect")))
+        changes = len(MIGRATIONS) * rounds
+        released = value(conn, "select count(*) from mdm.aa_job where releases > 0")
+        print(f"  {len(MIGRATIONS)} migrations, {changes} new passwords, {changes} dropped roles")
+        print(f"  jobs: {outcomes}, of which {released} were released")
 
 
 def _let_jobs_run(conn: Connection) -> None:
@@ -68,11 +110,13 @@ def _let_jobs_run(conn: Connection) -> None:
 
 
 def _change_password(conn: Connection, login: Login) -> None:
-    """Also make the runner log in again, at a moment when that interrupts no job's transaction."""
-    login.rotate()
-    call(conn, "pause_kind", job_kind=KIND)
+    """Also make the runner log in again, at a moment when that interrupts no job's login or transaction."""
+    for kind in KINDS:
+        call(conn, "pause_kind", job_kind=kind)
     paused_at = value(conn, "select now()")
     eventually(lambda: not value(conn, OLDER_TRANSACTIONS, login.user, paused_at))  # such as a claim in flight
     eventually(lambda: not value(conn, COUNT, ["running"]))
+    login.rotate()
     login.end_sessions()
-    call(conn, "resume_kind", job_kind=KIND)
+    for kind in KINDS:
+        call(conn, "resume_kind", job_kind=kind)
