@@ -173,9 +173,11 @@ as $$
         jsonb_build_object('error', e.error, 'rows', e.rows, 'first_row', e.first_row)
         order by e.rows desc, e.first_row)
       from (
-        -- without the offending values, so that rows with the same problem count together
-        select regexp_replace(o.error, E', got "([^"\\\\]|\\\\.)*"', '', 'g') as error, count(*) as rows,
-          min(o.row_no) as first_row
+        -- without the offending values and repeated keys, so that rows with the same problem count together
+        select regexp_replace(
+            regexp_replace(o.error, E'^line [0-9]+ (has the same entity_key) "([^"\\\\]|\\\\.)*"', E'a later line \\1'),
+            E', got "([^"\\\\]|\\\\.)*"', '', 'g') as error,
+          count(*) as rows, min(o.row_no) as first_row
         from mdm.aa_import_row o
         where o.import_id = p_import_id
           and o.status = 'rejected'

@@ -1,4 +1,4 @@
--- mdm.export_import_rejects reads the line from the start of this text.
+-- mdm.export_import_rejects and mdm._import_report parse the start of this text.
 create or replace function mdm._describe_repeat(p_key text, p_attributes jsonb, p_winner int, p_winning jsonb)
 returns text
 language sql

@@ -290,6 +290,15 @@ def test_repeated_row_is_told_apart_from_one_that_loses_values(conn: Connection,
     ]
 
 
+def test_harmless_repeats_do_not_push_a_conflict_out_of_the_report(conn: Connection, tenant: UUID, thing: UUID) -> None:
+    harmless = [(f'"{number}', {"name": "same"}) for number in range(30)] * 2
+    imported(conn, tenant, thing, [*harmless, ("a", {"name": "Ann"}), ("a", {"name": "Bob"})])
+    assert [(each["error"], each["rows"]) for each in value(conn, "select report -> 'errors' from mdm.aa_import")] == [
+        ("a later line has the same entity_key and the same values, so nothing is lost", 30),
+        ("a later line has the same entity_key with other values, which count instead: name", 1),
+    ]
+
+
 def test_stored_keys_that_collide_are_neither_merged_nor_lost(conn: Connection, tenant: UUID, thing: UUID) -> None:
     keys = ["ber", "BER", "ber\t", " ber "]
     conn.execute(
