@@ -199,7 +199,8 @@ def _result(stdout: Tail, ctx: Context) -> object:
     if stdout.truncated and not newline:
         reason = f"the last line of the output has over {OUTPUT_BYTES} bytes; a result may have {VALUE_BYTES}"
         event(logging.WARNING, "result_dropped", **(ctx.logger.extra or {}), reason=reason)
-        return DroppedResult.because(reason) if line.endswith(("}", "]", '"')) else None  # other output is no result
+        may_be_json = line.endswith(("}", "]", '"')) and "\r" not in line  # a progress bar is no lost result
+        return DroppedResult.because(reason) if may_be_json else None
     try:
         return json.loads(line)
     except (ValueError, RecursionError):
