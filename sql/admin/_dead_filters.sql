@@ -38,6 +38,27 @@ $$;
 
 comment on function mdm._lock_for_discard(jsonb, int) is 'Locks up to p_limit dead jobs that match a filter. Private.';
 
+-- The schedule comes first, as in _lock_schedule_of_run.
+create or replace function mdm._try_lock_dead_job(p_job_id bigint, p_schedule_id bigint)
+returns boolean
+language plpgsql
+as $$
+begin
+  if p_schedule_id is not null then
+    perform from mdm.aa_job_schedule s where s.id = p_schedule_id for no key update skip locked;
+    if not found then
+      return false;
+    end if;
+  end if;
+  perform from mdm.aa_job j where j.id = p_job_id and j.status::text = 'dlq' for update skip locked;
+  return found;
+end
+$$;
+
+comment on function mdm._try_lock_dead_job(bigint, bigint) is
+  'Locks a dead job and its schedule (NULL = none). Returns false if either is locked, or the job is no longer dead. '
+  'Private.';
+
 -- Jobs that cannot be replayed stay dead. If they used up the limit, no repetition of the call would reach the others.
 -- Choosing one run of a schedule can rule out its other runs, so the jobs are decided one by one, and before any is
 -- replayed: a dry run then gives the same answer.
@@ -58,6 +79,8 @@ declare
   v_schedule_ids bigint[] := array[]::bigint[];  -- the schedules of the chosen jobs
   v_run_ids bigint[] := array[]::bigint[];  -- the first chosen job of each
   v_chosen_run_id bigint;
+  v_is_refused boolean;
+  v_is_locked boolean;
 begin
   perform mdm._check_limit(p_limit);
   o_chosen_ids := array[]::bigint[];
@@ -73,24 +96,20 @@ begin
     v_schedule_id := (mdm._schedule_of_run(v_job)).id;
     v_chosen_run_id := v_run_ids[array_position(v_schedule_ids, v_schedule_id)];
     -- Checked before the locks, so that refused jobs are not locked, and again after them.
-    if not mdm._refuses_replay(v_job, v_chosen_run_id) then
-      if v_schedule_id is not null then
-        perform from mdm.aa_job_schedule s where s.id = v_schedule_id for no key update skip locked;
-        continue when not found;
-      end if;
-      perform from mdm.aa_job j where j.id = v_job.id and j.status::text = 'dlq' for update skip locked;
-      continue when not found;
-      if not mdm._refuses_replay(v_job, v_chosen_run_id) then
-        o_chosen_ids := o_chosen_ids || v_job.id;
-        exit when cardinality(o_chosen_ids) = p_limit;
-        if v_schedule_id is not null and v_chosen_run_id is null then
-          v_schedule_ids := v_schedule_ids || v_schedule_id;
-          v_run_ids := v_run_ids || v_job.id;
-        end if;
-        continue;
-      end if;
+    v_is_refused := mdm._refuses_replay(v_job, v_chosen_run_id);
+    if not v_is_refused then
+      v_is_locked := mdm._try_lock_dead_job(v_job.id, v_schedule_id);
+      continue when not v_is_locked;
+      v_is_refused := mdm._refuses_replay(v_job, v_chosen_run_id);
     end if;
-    if cardinality(o_refused_ids) < p_limit then
+    if not v_is_refused then
+      o_chosen_ids := o_chosen_ids || v_job.id;
+      exit when cardinality(o_chosen_ids) = p_limit;
+      if v_schedule_id is not null and v_chosen_run_id is null then
+        v_schedule_ids := v_schedule_ids || v_schedule_id;
+        v_run_ids := v_run_ids || v_job.id;
+      end if;
+    elsif cardinality(o_refused_ids) < p_limit then
       o_refused_ids := o_refused_ids || v_job.id;
     end if;
   end loop;

@@ -49,6 +49,7 @@ begin
   end if;
 
   perform mdm._erase_waits(p_job_ids);
+  perform mdm._save_handover_outcomes(p_job_ids);
   delete from mdm.aa_job_step s where s.job_id = any (p_job_ids);
   delete from mdm.aa_job_expiry e where e.job_id = any (p_job_ids);
   delete from mdm.aa_job_refusal r where r.job_id = any (p_job_ids);

@@ -39,6 +39,24 @@ comment on function mdm._latest_job(bigint) is
   'Returns the latest job in which the workflow of a job has continued, or else that job. It may have been deleted. '
   'Private.';
 
+create or replace function mdm._unfinished_job_of(p_first_id bigint)
+returns bigint
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select j.id
+    from mdm.aa_job j
+    where j.id = (select mdm._latest_job(p_first_id))
+      and (j.completed_at = j.completed_at) is not true);  -- unfinished; this form keeps the planner to the primary key
+end
+$$;
+
+comment on function mdm._unfinished_job_of(bigint) is
+  'Returns the latest job of a workflow if that is pending or running, and otherwise NULL. Private.';
+
 -- A successor that has dropped its key still belongs to a workflow with a key. So it may have several parents, and it
 -- passes the key on.
 create or replace function mdm._dropped_key(p_job_id bigint)
@@ -68,6 +86,42 @@ $$;
 comment on function mdm._schedule_lock_key(text) is
   'Returns the lock key that a schedule without overlap gives to its jobs. Private.';
 
+-- Inlined.
+create or replace function mdm._schedule_in_key(p_lock_key text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  select case
+    when starts_with(p_lock_key, mdm._schedule_lock_key(''))
+      then substr(p_lock_key, length(mdm._schedule_lock_key('')) + 1)
+  end;
+$$;
+
+comment on function mdm._schedule_in_key(text) is
+  'Returns the name in a lock key from _schedule_lock_key, or NULL for any other key. Private.';
+
+-- Two queries, because no index serves IS NOT DISTINCT FROM.
+create or replace function mdm._schedule_without_overlap(p_tenant_id uuid, p_name text)
+returns mdm.aa_job_schedule
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  if p_name is null then
+    return null;
+  elsif p_tenant_id is null then
+    return (select s from mdm.aa_job_schedule s where s.tenant_id is null and s.name = p_name and not s.overlap);
+  end if;
+  return (select s from mdm.aa_job_schedule s where s.tenant_id = p_tenant_id and s.name = p_name and not s.overlap);
+end
+$$;
+
+comment on function mdm._schedule_without_overlap(uuid, text) is
+  'Returns the schedule with this tenant and name if it forbids overlap, and otherwise NULL. Private.';
+
 -- The lock key names the schedule. continue_job saves the name in a step for a successor that has another lock key.
 create or replace function mdm._schedule_name_of(p_job mdm.aa_job)
 returns text
@@ -75,14 +129,9 @@ language plpgsql
 stable
 parallel safe
 as $$
-declare
-  c_prefix constant text := mdm._schedule_lock_key('');
 begin
-  if starts_with(p_job.lock_key, c_prefix) then
-    return substr(p_job.lock_key, length(c_prefix) + 1);
-  end if;
-  return (
-    select s.value #>> '{}' from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.schedule');
+  return coalesce(mdm._schedule_in_key(p_job.lock_key), (
+    select s.value #>> '{}' from mdm.aa_job_step s where s.job_id = p_job.id and s.name = 'jobrunner.schedule'));
 end
 $$;
 

@@ -33,6 +33,18 @@ $$;
 
 comment on function mdm._is_workflow(bigint) is 'Returns whether a job has ever begun a wait. Private.';
 
+create or replace function mdm._has_waited_or_continued(p_job_id bigint)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select mdm._is_workflow(p_job_id) or mdm._first_job(p_job_id) <> p_job_id;
+$$;
+
+comment on function mdm._has_waited_or_continued(bigint) is
+  'Returns whether a job has ever begun a wait, or is a successor. Private.';
+
 -- A dead job that needs repair has not failed for good: a replay continues it once its code or input is corrected. So
 -- its parents go on waiting, and cancelling treats it as unfinished. Its worker saves the step with the failure.
 create or replace function mdm._needs_repair(p_job_id bigint)
@@ -131,9 +143,69 @@ $$;
 comment on function mdm._is_superseded(mdm.aa_job) is
   'Returns whether a job is done without having done its work. Private.';
 
+-- Inlined.
+create or replace function mdm._latest_job_for(p_job_id bigint)
+returns table (id bigint, is_superseded boolean)
+language sql
+stable
+parallel safe
+as $$
+  select
+    mdm._latest_job(case
+      when mdm._is_superseded(j) then (
+        select n.o_id
+        from mdm._newest_of_key(j.tenant_id, j.job_kind, j.idempotency_key) n
+        where n.o_key_no > j.key_no)
+      else j.id
+    end),
+    mdm._is_superseded(j)
+  from mdm._joinable_job(p_job_id) j
+  offset 0;
+$$;
+
+comment on function mdm._latest_job_for(bigint) is
+  'Returns the latest job in the workflow of a joinable job, or of the newer job that has superseded it. Private.';
+
+-- Two jobs can hand over to each other at the same moment, so a cycle cannot be refused when it is written.
+create or replace function mdm._is_handover_cyclic(p_job_id bigint)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return exists (
+    with recursive reached (id, is_start) as (
+      values (p_job_id, true)
+      union
+      select l.id, false
+      from reached r
+      cross join lateral (select a.target_id from mdm.aa_job_handover a where a.job_id = r.id offset 0) h
+      cross join lateral mdm._latest_job_for(h.target_id) l)
+    select from reached r where r.id = p_job_id and not r.is_start);
+end
+$$;
+
+comment on function mdm._is_handover_cyclic(bigint) is
+  'Returns whether following the handover of a job leads back to that job. Private.';
+
+-- Inlined.
+create or replace function mdm._outcome_of_deleted_target(p_job_id bigint)
+returns table (outcome jsonb, ended_at timestamptz)
+language sql
+stable
+parallel safe
+as $$
+  select h.outcome, h.ended_at from mdm.aa_job_handover h where h.target_id = p_job_id limit 1;
+$$;
+
+comment on function mdm._outcome_of_deleted_target(bigint) is
+  'Returns what _save_handover_outcomes has saved of a job. For a job that exists, that is NULL or no row. Private.';
+
 -- The one rule for which job a wait follows. If the child has continued, that is the latest job of its workflow. If
 -- the child is superseded, the newer job does the work, so a workflow waits for that one and its successors instead. A
--- batch counts a superseded member as done. Inlined.
+-- batch counts a superseded member as done. If the latest job has handed over to an existing job
+-- (waits/_handovers.sql), the wait follows that job, to which this rule then applies again. Inlined.
 create or replace function mdm._job_to_follow(p_child_id bigint)
 returns table (id bigint, is_for_batches boolean)
 language sql
@@ -142,15 +214,12 @@ parallel safe
 as $$
   select f.id, f.is_for_batches
   from (
-    select not mdm._is_superseded(j) as is_for_batches,
-      mdm._latest_job(case
-        when mdm._is_superseded(j) then (
-          select n.o_id
-          from mdm._newest_of_key(j.tenant_id, j.job_kind, j.idempotency_key) n
-          where n.o_key_no > j.key_no)
-        else j.id
-      end) as id
-    from mdm._joinable_job(p_child_id) j
+    select not l.is_superseded as is_for_batches,
+      coalesce((
+        select case when not mdm._is_handover_cyclic(h.job_id) then h.target_id end
+        from mdm.aa_job_handover h
+        where h.job_id = l.id), l.id) as id
+    from mdm._latest_job_for(p_child_id) l
     offset 0) f
   where f.id <> p_child_id;
 $$;
@@ -178,7 +247,8 @@ begin
     cross join lateral mdm._job_to_follow(c.id) f
   loop
     update mdm.aa_job_wait_item i
-    set child_id = v_old.successor_id
+    set child_id = v_old.successor_id,
+      (outcome, ended_at) = (select s.* from mdm._outcome_of_deleted_target(v_old.successor_id) s where i.wait_no > 0)
     where i.child_id = v_old.id
       and ((i.wait_no > 0 or v_old.is_for_batches) and (i.job_id = p_waiter_id or i.ctid = any (array(
         select l.ctid

@@ -148,6 +148,33 @@ $$;
 comment on function mdm._limit_obstacles(mdm.aa_job) is
   'The lock key and concurrency limits that a pending job waits for. Private.';
 
+-- A run that is running with the key is left to _limit_obstacles.
+create or replace function mdm._run_obstacles(p_job mdm.aa_job)
+returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_run_ids constant bigint[] := mdm._runs_keeping_key(p_job.tenant_id, p_job.lock_key);
+begin
+  if c_run_ids is null or mdm._is_in_family(p_job.id, c_run_ids) then
+    return;
+  end if;
+  return query
+    select case j.status when 'running' then 'lock key taken' else 'lock key blocked' end,
+      format('job %1$s must finish first, because the runs of schedule %2$L may not overlap; see mdm.explain_job(%1$s)',
+        j.id, mdm._schedule_in_key(p_job.lock_key)),
+      j.id, j.claimed_at
+    from mdm.aa_job j
+    where j.id = (select min(r.id) from unnest(c_run_ids) r (id))
+      and (j.status = 'running' and j.lock_key = p_job.lock_key) is not true;
+end
+$$;
+
+comment on function mdm._run_obstacles(mdm.aa_job) is
+  'The run of a schedule without overlap that keeps the lock key of a pending job. Private.';
+
 -- A running blocker is left to _limit_obstacles.
 create or replace function mdm._order_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint)
@@ -157,6 +184,7 @@ parallel safe
 as $$
 declare
   v_strict_kinds text[] := mdm._strict_kinds();
+  v_run_ids bigint[];
   v_status mdm.job_status;
 begin
   if p_job.lock_key is null or v_strict_kinds is null then
@@ -168,6 +196,13 @@ begin
     into blocker_id
     from mdm._kinds_of_key(p_job.tenant_id, p_job.lock_key,
       mdm._floors_of_limit(mdm._key_limit(p_job.tenant_id, p_job.lock_key))) k;
+    v_run_ids := mdm._runs_keeping_key(p_job.tenant_id, p_job.lock_key);
+    if v_run_ids is not null then  -- a job outside the family is left to _run_obstacles
+      select f.o_blocker_id
+      into blocker_id
+      from mdm._candidates_in_family(p_job.tenant_id, p_job.lock_key, v_run_ids, mdm._current_key_rules(), null) f
+      where mdm._is_in_family(p_job.id, v_run_ids);
+    end if;
     blocker_id := case when blocker_id < p_job.id then blocker_id end;
   end if;
   select j.status into v_status from mdm.aa_job j where j.id = blocker_id;
@@ -573,6 +608,10 @@ begin
   v_is_blocked := found;
   if p_job.status <> 'pending' then
     return;
+  end if;
+  if mdm._schedule_in_key(p_job.lock_key) is not null then
+    return query select o.reason, o.detail, c_none, o.blocker_id, o.moved_at from mdm._run_obstacles(p_job) o;
+    v_is_blocked := v_is_blocked or found;
   end if;
   return query
     select o.reason, o.detail, c_none, o.blocker_id, o.moved_at

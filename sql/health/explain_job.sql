@@ -88,5 +88,6 @@ comment on function mdm.explain_job(bigint) is
   'only", "isolation", "behind others" or "next in line". For other jobs it is "running", "finished", "stopped" or '
   '"dead". detail explains the reason, and until is the time at which it ends or times out, if known. Under '
   'strict_order, "lock key blocked" names the job that must finish first; a dead job that blocks its key has that '
-  'reason too. The warnings of explain_replay follow, or "superseded" if a replay would be refused. A job with an '
-  'expiry also has a last row, "expires" or "expired". Raises MJ002 if the job does not exist.';
+  'reason too, and so has a run that waits for another run of a schedule without overlap. The warnings of '
+  'explain_replay follow, or "superseded" if a replay would be refused. A job with an expiry also has a last row, '
+  '"expires" or "expired". Raises MJ002 if the job does not exist.';

@@ -10,6 +10,7 @@ set mdm.objects_of_engine = '
   relation aa_job_cool_down_pkey;
   relation aa_job_declaration_pkey;
   relation aa_job_expiry_pkey;
+  relation aa_job_handover_pkey;
   relation aa_job_hold_pkey;
   relation aa_job_hold_runner_pkey;
   relation aa_job_housekeeping_error_pkey;
@@ -33,6 +34,7 @@ set mdm.objects_of_engine = '
   relation aa_job_schedule_backlog_pkey;
   relation aa_job_schedule_id_seq;
   relation aa_job_schedule_pkey;
+  relation aa_job_schedule_run_pkey;
   relation aa_job_shared_limit_pkey;
   relation aa_job_signal_id_seq;
   relation aa_job_signal_pkey;
@@ -71,6 +73,7 @@ set mdm.objects_of_engine = '
   relation ix_aa_job_floor_note_line;
   relation ix_aa_job_floor_note_mark;
   relation ix_aa_job_floor_turn;
+  relation ix_aa_job_handover_target;
   relation ix_aa_job_hold_key;
   relation ix_aa_job_hold_kind;
   relation ix_aa_job_key_order;
@@ -87,6 +90,7 @@ set mdm.objects_of_engine = '
   relation ix_aa_job_schedule_due;
   relation ix_aa_job_schedule_frequent;
   relation ix_aa_job_schedule_planned;
+  relation ix_aa_job_schedule_run_first;
   relation ix_aa_job_signal_expiry;
   relation ix_aa_job_step_attempt;
   relation ix_aa_job_tenant_history;
@@ -135,6 +139,7 @@ set mdm.objects_of_engine = '
   routine _cancel_children 2 int8 uuid;
   routine _cancel_expired_candidates 3 text timestamptz _int8;
   routine _cancel_former_blockers 2 _aa_job uuid;
+  routine _candidates_in_family 5 uuid text _int8 _key_rules __floor;
   routine _candidates_of_tenant 5 uuid _text job_status jsonb int4;
   routine _capped_start 3 int8 timestamptz interval;
   routine _capped_tenants 1 text uuid;
@@ -244,7 +249,7 @@ set mdm.objects_of_engine = '
   routine _enqueue_children 3 jsonb _aa_job_wait_item uuid;
   routine _enqueue_keyed 14 text jsonb uuid text text int4 timestamptz int4 jsonb text uuid int8 timestamptz interval;
   routine _enqueue_reactions 3 _int8 text uuid;
-  routine _enqueue_scheduled 4 aa_job_schedule timestamptz timestamptz uuid;
+  routine _enqueue_run 4 aa_job_schedule timestamptz timestamptz uuid;
   routine _enqueue_successor 3 aa_job jsonb uuid;
   routine _enqueue_with_key_if_free 4 aa_job jsonb text uuid;
   routine _erase_continuations 1 _int8;
@@ -258,6 +263,7 @@ set mdm.objects_of_engine = '
   routine _expiries 1 _int8;
   routine _expiry_check_at 3 aa_job interval timestamptz;
   routine _fail_locked 5 _int8 _text _bool _interval uuid;
+  routine _family_of 1 _int8;
   routine _few_parked_jobs 0;
   routine _fill_places 8 __claim_lane int4 _int4 bool _int8 jsonb timestamptz jsonb;
   routine _find_first_event 3 jsonb _uuid timestamptz;
@@ -303,6 +309,7 @@ set mdm.objects_of_engine = '
   routine _has_unfinished_members 1 int8;
   routine _has_unregistered_worker 2 aa_job_kind timestamptz;
   routine _has_waited_for_cool_down 2 aa_job interval;
+  routine _has_waited_or_continued 1 int8;
   routine _held_locks 3 regproc int4 int4;
   routine _hiding_policies 3 regclass name _text;
   routine _holders_of_lock_key 1 aa_job;
@@ -323,6 +330,8 @@ set mdm.objects_of_engine = '
   routine _is_frequent 1 text;
   routine _is_half_done 1 int8;
   routine _is_handler_step 1 text;
+  routine _is_handover_cyclic 1 int8;
+  routine _is_in_family 2 int8 _int8;
   routine _is_in_scope 3 aa_job_cool_down uuid text;
   routine _is_key_bucket 1 aa_job_bucket;
   routine _is_kind_served 4 text uuid _text timestamptz;
@@ -374,6 +383,7 @@ set mdm.objects_of_engine = '
   routine _keep_job_kind 0;
   routine _keep_leases 3 text _int8 _int8;
   routine _keep_registered 3 text _text jsonb;
+  routine _keep_schedule_key 1 aa_job;
   routine _keeps_workflow_key 1 aa_job;
   routine _key_cool_downs 2 text timestamptz;
   routine _key_holders 3 uuid text __floor;
@@ -403,6 +413,7 @@ set mdm.objects_of_engine = '
   routine _lasting_failure 1 int8;
   routine _latest_cool_down 4 aa_job_kind uuid text timestamptz;
   routine _latest_job 1 int8;
+  routine _latest_job_for 1 int8;
   routine _latest_time 2 aa_job_schedule timestamptz;
   routine _left_behind 2 text text;
   routine _limit_obstacles 1 aa_job;
@@ -457,7 +468,6 @@ set mdm.objects_of_engine = '
   routine _max_running_of_tenant 2 _limit uuid;
   routine _max_running_on_key 2 _key_rules text;
   routine _may_be_waiting 1 timestamptz;
-  routine _may_be_workflow 1 int8;
   routine _may_block 1 aa_job;
   routine _may_give_way 1 aa_job;
   routine _may_have_finished_jobs 2 aa_job_cool_down timestamptz;
@@ -516,6 +526,7 @@ set mdm.objects_of_engine = '
   routine _open_run 1 aa_job_schedule;
   routine _open_writers 1 aa_job_survey;
   routine _order_obstacles 1 aa_job;
+  routine _outcome_of_deleted_target 1 int8;
   routine _overdue_jobs 1 aa_job_kind;
   routine _overdue_repairs 0;
   routine _overlapping_run 2 aa_job int8;
@@ -596,6 +607,7 @@ set mdm.objects_of_engine = '
   routine _recheck_waits 1 int4;
   routine _record_deaths 3 _int8 text uuid;
   routine _record_failed_attempts 2 _int8 _text;
+  routine _record_handover 2 int8 int8;
   routine _record_housekeeping_error 3 text text text;
   routine _record_schedule_backlog 1 timestamptz;
   routine _record_statistics 0;
@@ -653,20 +665,25 @@ set mdm.objects_of_engine = '
   routine _row_violations 2 int8 int8;
   routine _run_cleanup_hooks 1 _int8;
   routine _run_due_schedule 2 aa_job_schedule timestamptz;
+  routine _run_obstacles 1 aa_job;
   routine _run_timers 0;
   routine _runner_obstacles 1 aa_job;
   routine _running_jobs 1 text;
   routine _running_key_jobs 3 uuid text __floor;
   routine _running_suspects 1 text;
   routine _running_times 1 text;
+  routine _runs_keeping_key 2 uuid text;
+  routine _save_handover_outcomes 1 _int8;
   routine _save_outcomes 3 _aa_job_wait _text _int4;
   routine _scan_jobs 6 jsonb int4 jsonb int4 timestamptz bool;
   routine _schedule_backlogs 1 timestamptz;
+  routine _schedule_in_key 1 text;
   routine _schedule_interval 1 text;
   routine _schedule_lock_key 1 text;
   routine _schedule_name_of 1 aa_job;
   routine _schedule_of_run 1 aa_job;
   routine _schedule_options 2 jsonb jsonb;
+  routine _schedule_without_overlap 2 uuid text;
   routine _search_candidates 3 jsonb jsonb int4;
   routine _seconds_at_key_rates 4 _limit text jsonb float8;
   routine _seconds_at_rate 3 text jsonb float8;
@@ -751,6 +768,7 @@ set mdm.objects_of_engine = '
   routine _try_claim 4 _text _uuid int4 aa_job;
   routine _try_create_lock_rows 0;
   routine _try_keep_worker 7 text _aa_job_kind _text __claim_lane _int8 _int8 timestamptz;
+  routine _try_lock_dead_job 2 int8 int8;
   routine _try_lock_kind_slots 1 _limit;
   routine _try_lock_limits 1 _int4;
   routine _try_lock_maintenance 0;
@@ -993,6 +1011,7 @@ set mdm.objects_of_engine = '
   table aa_job_expiry;
   table aa_job_floor;
   table aa_job_floor_note;
+  table aa_job_handover;
   table aa_job_hold;
   table aa_job_hold_runner;
   table aa_job_housekeeping_error;
@@ -1010,6 +1029,7 @@ set mdm.objects_of_engine = '
   table aa_job_runner;
   table aa_job_schedule;
   table aa_job_schedule_backlog;
+  table aa_job_schedule_run;
   table aa_job_shared_limit;
   table aa_job_signal;
   table aa_job_step;

@@ -55,7 +55,10 @@ begin
     exit when v_old_ids is null;
     perform from mdm.aa_job j where j.id = any (v_new_ids) order by j.id for key share;
     update mdm.aa_job_wait_item i
-    set child_id = v_new_ids[array_position(v_old_ids, i.child_id)]
+    set (child_id, outcome, ended_at) = (
+      select n.id, s.outcome, s.ended_at
+      from (select v_new_ids[array_position(v_old_ids, i.child_id)] offset 0) n (id)
+      left join lateral mdm._outcome_of_deleted_target(n.id) s on i.wait_no > 0)
     where i.child_id = any (v_old_ids);
   end loop;
 end

@@ -49,6 +49,7 @@ comment on function mdm._erase_waits(bigint[]) is
   'Deletes the waits of locked jobs that are about to be deleted, and saves their outcomes for their parents. Private.';
 
 -- The row of a workflow's latest job stays as long as an earlier job does, which would otherwise seem to be the end.
+-- So does its handover.
 create or replace function mdm._erase_continuations(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -62,18 +63,26 @@ declare
     select c.first_id from mdm.aa_job_continuation c where c.job_id = any (p_job_ids)
     union
     select c.first_id from mdm.aa_job_continuation c where c.first_id = any (p_job_ids));
+  v_forgotten_ids bigint[];
 begin
-  if c_first_ids = '{}' then
-    return;
+  delete from mdm.aa_job_schedule_run d
+  where d.ctid = any (array(
+    select r.ctid
+    from mdm.aa_job_schedule_run r
+    where r.first_id = any (p_job_ids || c_first_ids) and mdm._latest_job(r.first_id) = any (p_job_ids)
+    for update skip locked));
+  if c_first_ids <> '{}' then
+    delete from mdm.aa_job_continuation c where c.job_id = any (p_job_ids) and mdm._latest_job(c.job_id) <> c.job_id;
+    v_forgotten_ids := array(
+      select l.id
+      from unnest(c_first_ids) f (id)
+      cross join lateral mdm._latest_job(f.id) l (id)
+      where (select true from mdm.aa_job j where j.id in (f.id, l.id) limit 1) is null
+        and (select true from mdm.aa_job_continuation o where o.first_id = f.id and o.job_id <> l.id limit 1) is null);
+    delete from mdm.aa_job_continuation c where c.job_id = any (v_forgotten_ids);
   end if;
-  delete from mdm.aa_job_continuation c where c.job_id = any (p_job_ids) and mdm._latest_job(c.job_id) <> c.job_id;
-  delete from mdm.aa_job_continuation c
-  where c.job_id = any (array(
-    select l.id
-    from unnest(c_first_ids) f (id)
-    cross join lateral mdm._latest_job(f.id) l (id)
-    where (select true from mdm.aa_job j where j.id in (f.id, l.id) limit 1) is null
-      and (select true from mdm.aa_job_continuation o where o.first_id = f.id and o.job_id <> l.id limit 1) is null));
+  delete from mdm.aa_job_handover h
+  where h.job_id = any (p_job_ids || v_forgotten_ids) and mdm._first_job(h.job_id) = h.job_id;
 end
 $$;
 

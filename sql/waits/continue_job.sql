@@ -1,4 +1,5 @@
--- Lets an endless workflow shed its history. Writes aa_job, aa_job_continuation, aa_job_step and aa_job_wait_item.
+-- Lets an endless workflow shed its history. Writes aa_job, aa_job_continuation, aa_job_handover, aa_job_schedule_run,
+-- aa_job_step and aa_job_wait_item.
 create or replace function mdm.continue_job(
   p_job_id bigint,
   p_lease_no bigint,
@@ -56,6 +57,8 @@ begin
       insert into mdm.aa_job_step (job_id, name, value)
       values (v_successor.o_job_id, 'jobrunner.schedule', to_jsonb(v_schedule_name));
     end if;
+  else
+    perform mdm._record_handover(p_job_id, v_successor.o_job_id);
   end if;
 
   update mdm.aa_job_wait_item i set child_id = v_successor.o_job_id where i.child_id = p_job_id;
@@ -63,6 +66,9 @@ begin
     perform mdm._note_ends(array[v_successor.o_job_id]);
     perform mdm._watch_shared(array[v_successor.o_job_id]);
     perform mdm._follow_successors(array[v_successor.o_job_id], null);
+  end if;
+  if v_successor.o_is_new and v_schedule_name is not null then
+    perform mdm._keep_schedule_key(v_job);
   end if;
   return v_successor.o_job_id;
 end
@@ -74,5 +80,6 @@ comment on function mdm.continue_job(bigint, bigint, jsonb, uuid) is
   'key and priority. But it goes without the inherited idempotency key if that belongs to another workflow in its '
   'kind, and that one is not done. Its context is added to the job''s. Parents, batches, schedules, cancellation and '
   'the signals that are addressed to the job follow it, and get_successor returns it. If the key already has a newer '
-  'job in the same kind, nothing is enqueued, and only parents and batches follow that one. Errors: MJ001 the lease is '
-  'lost; MJ003 unknown or disabled kind; MJ005 invalid job.';
+  'job in the same kind, or p_job names the key of an existing job that on_conflict keeps, nothing is enqueued, and '
+  'only parents and batches follow that job. Errors: MJ001 the lease is lost; MJ003 unknown or disabled kind; MJ005 '
+  'invalid job.';

@@ -15,6 +15,7 @@ declare
   v_requests mdm._wait_request[];
   v_ids bigint[];
   v_limited_ids bigint[];
+  v_run_ids bigint[];
 begin
   perform mdm.require_isolation();
   perform mdm._lock_waiters(p_waits);
@@ -40,10 +41,18 @@ begin
       heartbeat_at = null
     where j.id = any (array(select r.job_id from unnest(v_requests) r where r.items <> '[]'))
     returning j.id, j.limited_by)
-  select array_agg(s.id), array_agg(s.id) filter (where s.limited_by is not null)
-  into v_ids, v_limited_ids
+  select array_agg(s.id), array_agg(s.id) filter (where s.limited_by is not null),
+    array(
+      select j.id
+      from mdm.aa_job j
+      where j.id = any (array(select r.job_id from unnest(v_requests) r))
+        and mdm._schedule_in_key(j.lock_key) is not null)
+  into v_ids, v_limited_ids, v_run_ids
   from suspended s;
   perform mdm._note_activity(v_ids);
+  if v_run_ids <> '{}' then
+    perform mdm._keep_schedule_key(j) from mdm.aa_job j where j.id = any (v_run_ids);
+  end if;
   if v_limited_ids is not null then
     perform mdm._wake_next(v_limited_ids);
   end if;

@@ -111,8 +111,6 @@ RULES: dict[str, LiteralString] = {
             '_peak_running',
             -- Its callers tell only whether any job gets through a cool-down that covers the caller's.
             '_recently_done_jobs',
-            -- This tells only whether the handler of a kind waits or continues.
-            '_may_be_workflow',
             -- The lanes of a claim are those of its tenants.
             '_jobs_of_lane', '_first_job_between', '_first_lanes_of_kinds', '_lock_oldest', '_turns_up_to',
             '_take_turns', '_lock_in_sorted_turns',

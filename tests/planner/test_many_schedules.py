@@ -1,9 +1,11 @@
 """Changing a schedule, or claiming beside it, costs about the same however many there are."""
 
 import pytest
+from psycopg.types.json import Jsonb
 
-from factories.jobs import call, claim_one, finish, make_kind, make_tenant
-from factories.schedule_runs import dead_run, make_schedule
+from factories.jobs import call, claim, claim_one, finish, make_kind, make_tenant
+from factories.schedule_runs import dead_run, make_schedule, replayed_runs
+from factories.waits import CHILD, clear_jobs, resume
 from planner.plans import buffers
 
 FILL = """
@@ -96,3 +98,31 @@ def test_schedule_without_overlap_does_not_read_its_history(make_database):
     conn.execute(HISTORY)
     many = costs_of_starting_a_run(conn, dead_id)
     assert {query: (few[query], many[query]) for query in few if many[query] > 1.5 * few[query] + 15} == {}
+
+
+def cost_of_a_replayed_workflow(conn, count):
+    """Return the buffers for the wait of one of many replayed runs, and for a claim during that wait."""
+    found = []
+    for run_id in replayed_runs(conn, count)[:8]:  # until the plans are cached
+        claimed = claim_one(conn, "sync")
+        assert claimed["id"] == run_id
+        assert claim(conn, "sync", limit=1000) == []
+        cost = buffers(
+            conn, "select mdm.wait_for_jobs(%s, %s, 'first', %s)", run_id, claimed["lease_no"], Jsonb([CHILD])
+        )
+        found.append(cost + buffers(conn, "select * from mdm.claim_job(p_worker_id => 'w', p_kinds => '{sync}')"))
+        finish(conn, claim_one(conn))
+        finish(conn, resume(conn, kind="sync")[0])
+    clear_jobs(conn)
+    return min(found)
+
+
+@pytest.mark.slow
+def test_one_of_a_thousand_replayed_runs_costs_about_the_same(make_database):
+    conn = make_database()()
+    conn.execute("set mdm.sweep = 'always'")
+    make_schedule(conn)
+    few = cost_of_a_replayed_workflow(conn, 50)
+    many = cost_of_a_replayed_workflow(conn, 1000)
+    print(few, many)  # shown by pytest -s
+    assert many < 1.5 * few + 15

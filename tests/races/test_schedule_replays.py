@@ -2,9 +2,18 @@
 
 import pytest
 
-from factories.jobs import call, claim_one, fail, finish, refused, status, value
-from factories.schedule_runs import cancelled_workflow, dead_run, fire, make_schedule, run, waiting_run
-from factories.waits import resume
+from factories.jobs import call, claim, claim_one, enqueue, fail, finish, refused, status, value
+from factories.schedule_runs import (
+    LOCK_KEY,
+    cancelled_workflow,
+    dead_run,
+    fire,
+    make_schedule,
+    replayed_runs,
+    run,
+    waiting_run,
+)
+from factories.waits import CHILD, resume, wait
 
 
 @pytest.fixture
@@ -46,3 +55,49 @@ def test_filter_skips_the_runs_of_a_schedule_that_is_beginning_another(conn, oth
     run(other)
     assert call(no_wait, "replay_jobs", filter={"all": True}, dry_run=False) == []
     assert status(conn, dead_id) == "dlq"
+
+
+def begin_wait(conn, claimed):
+    wait(conn, claimed, CHILD)
+
+
+def continue_without_key(conn, claimed):
+    call(conn, "continue_job", job_id=claimed["id"], lease_no=claimed["lease_no"], job={**CHILD, "lock_key": None})
+    finish(conn, claimed)
+
+
+@pytest.mark.parametrize("go_on", [begin_wait, continue_without_key])
+@pytest.mark.parametrize("order", [1, -1])
+def test_run_that_is_replayed_while_another_becomes_a_workflow_is_held_back(conn, overlap, go_on, order):
+    make_schedule(conn)
+    dead_id = dead_run(conn)
+    run(conn)
+    claimed = claim_one(conn, "sync")
+    overlap(*[lambda by: go_on(by, claimed), lambda by: retry(by, dead_id)][::order])
+    assert status(conn, dead_id) == "pending"
+    assert claim(conn, "sync") == []
+    call(conn, "stop_job", job_id=claimed["id"])
+    conn.execute("set mdm.sweep = 'always'")
+    assert claim_one(conn, "sync")["id"] == dead_id
+
+
+@pytest.mark.parametrize("go_on", [begin_wait, continue_without_key])
+def test_claim_finds_no_gap_while_a_run_becomes_a_workflow(conn, other, no_wait, go_on):
+    make_schedule(conn)
+    replayed_runs(conn, 3)
+    finish(conn, claim_one(conn, "sync"))
+    go_on(other, claim_one(conn, "sync"))
+    assert claim(no_wait, "sync") == []
+    other.commit()
+    assert claim(no_wait, "sync") == []
+
+
+def test_replayed_workflow_keeps_the_key_although_another_run_saw_it_as_ended(conn, older_id, other, no_wait):
+    call(conn, "drop_schedule", name="sync")
+    enqueue(conn, "sync", lock_key=LOCK_KEY)
+    claimed = claim_one(conn, "sync")
+    assert retry(other, older_id)
+    begin_wait(no_wait, claimed)
+    other.commit()
+    make_schedule(conn)
+    assert run(conn) == older_id

@@ -199,6 +199,11 @@ class History:
             return []
         return [job for job in self.inserts if (job.xid, job.uid) == (done.xid, done.successor["uid"])]
 
+    def has_waited_or_continued(self, job: Version) -> bool:
+        """Whether the job is a successor, or had begun a wait by this version."""
+        has_waited = any(each.is_waiting and each.at <= job.at for each in self.jobs[job.id])
+        return has_waited or any(each.successor and each.successor["uid"] == job.uid for each in self.inserts)
+
     def had(self, *names: str) -> bool:
         """Whether any of these actions, faults or planned errors happened."""
         return not self._happened.isdisjoint(names)

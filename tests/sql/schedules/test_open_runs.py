@@ -2,7 +2,7 @@
 
 import pytest
 
-from factories.jobs import call, claim_one, fail, finish, make_job, make_tenant, refused, status, value
+from factories.jobs import call, claim, claim_one, fail, finish, make_due, make_job, make_tenant, refused, status, value
 from factories.schedule_runs import cancelled_workflow, dead_run, fire, make_schedule, run, waiting_run
 from factories.waits import CHILD, continue_job, resume, wait
 
@@ -51,11 +51,13 @@ def test_run_that_died_before_its_wait_is_not_replayed_beside_a_workflow(conn):
     assert not retry(conn, older_id)
 
 
-def test_runs_that_have_not_waited_yet_are_workflows_if_an_earlier_one_was(conn):
-    waiting_run(conn)
+def test_finished_workflow_of_another_tenant_does_not_refuse_a_replay(conn):
+    tenant_id = make_tenant(conn)
+    make_schedule(conn, tenant_id=str(tenant_id))
+    waiting_run(conn, tenant_id=tenant_id)
     finish(conn, finish_workflow(conn))
     first_id, second_id = dead_run(conn), dead_run(conn)
-    assert replay_all(conn, dry_run=False) == [(first_id, "replayed"), (second_id, "superseded")]
+    assert replay_all(conn, dry_run=False) == [(first_id, "replayed"), (second_id, "replayed")]
 
 
 def test_replayed_run_is_open_although_it_is_not_the_latest(conn):
@@ -99,13 +101,17 @@ def test_successor_without_the_lock_key_is_still_a_run_of_the_schedule(conn):
     assert run(conn) == last_id
 
 
-def test_automatic_retry_is_not_refused(conn):
+def test_automatic_retry_is_not_refused_and_waits_for_a_workflow(conn):
     older_id = dead_run(conn)
-    run(conn)
+    newer_id = run(conn)
     assert retry(conn, older_id)
-    wait(conn, claim_one(conn, "sync"), CHILD)
     fail(conn, claim_one(conn, "sync"))
-    assert status(conn, older_id) == "pending"
+    wait(conn, claim_one(conn, "sync"), CHILD)
+    make_due(conn, newer_id)
+    assert claim(conn, "sync") == []
+    assert status(conn, newer_id) == "pending"
+    finish(conn, finish_workflow(conn))
+    assert claim_one(conn, "sync")["id"] == newer_id
 
 
 @pytest.mark.parametrize(("dry_run", "outcome"), [(True, "would_replay"), (False, "replayed")])

@@ -7,6 +7,8 @@ from typing import Any
 from factories.jobs import Connection, call, claim_one, fail, make_kind, value
 from factories.waits import CHILD, wait
 
+LOCK_KEY = "schedule:sync"
+
 
 def make_schedule(conn: Connection, name: str = "sync", **options: Any) -> None:
     """Create a schedule without overlap. Its kind is "sync"."""
@@ -44,3 +46,18 @@ def cancelled_workflow(conn: Connection, name: str = "sync", **options: Any) -> 
     job_id = waiting_run(conn, name, **options)
     call(conn, "stop_job", job_id=job_id)
     return job_id
+
+
+def replayed_runs(conn: Connection, count: int) -> list[int]:
+    """Return runs that have died without having waited, and have been replayed together."""
+    dead_run(conn)
+    conn.execute(
+        """insert into mdm.aa_job (job_kind, priority, max_attempts, status, attempts, completed_at, lock_key)
+        select job_kind, priority, max_attempts, status, attempts, completed_at, lock_key
+        from mdm.aa_job, generate_series(2, %s::int)
+        where status = 'dlq'""",
+        [count],
+    )
+    replayed = call(conn, "replay_jobs", filter={"all": True}, limit=count, dry_run=False)
+    assert [row["outcome"] for row in replayed] == ["replayed"] * count
+    return [row["job_id"] for row in replayed]

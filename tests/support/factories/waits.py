@@ -71,5 +71,5 @@ def clear_jobs(conn: Connection) -> None:
     conn.execute(
         "delete from mdm.aa_job; delete from mdm.aa_job_step; delete from mdm.aa_job_signal;"
         " delete from mdm.aa_job_wait; delete from mdm.aa_job_wait_item; delete from mdm.aa_job_wait_event;"
-        " delete from mdm.aa_job_continuation"
+        " delete from mdm.aa_job_continuation; delete from mdm.aa_job_handover; delete from mdm.aa_job_schedule_run"
     )

@@ -128,6 +128,13 @@ HISTORY = {
         "insert into mdm.aa_job_wait_pass (login) values ('test_mdm_worker'); delete from mdm.aa_job_wait_pass", 1 / 60
     ),
     "aa_job_continuation": deleted("aa_job_continuation", "job_id, first_id", f"n, n from {ticks(1)}", "job_id < 0"),
+    "aa_job_handover": deleted("aa_job_handover", "job_id, target_id", f"n, n from {ticks(1)}", "job_id < 0"),
+    "aa_job_schedule_run": deleted(
+        "aa_job_schedule_run",
+        "lock_key, tenant, first_id",
+        f"mdm._schedule_lock_key(s.name), mdm._tenant_or_nil(s.tenant_id), n from mdm.aa_job_schedule s, {ticks(0.2)}",
+        "first_id < 0",
+    ),
     "aa_job_signal": deleted("aa_job_signal", "id, key, value, expires_at", f"n, n, '1', at from {ticks(3)}", "id < 0"),
     "aa_job_value": deleted("aa_job_value", "name, expires_at", f"n, at from {ticks(3)}", "true"),
     "aa_job_minute": deleted(

@@ -534,14 +534,32 @@ def keyed_successors(conn: Connection, kind: str, part: str) -> Iterator[Step]:
     call(conn, "finish_jobs", **leases(claim(conn, part, limit=2)))
     yield "resolve_waits, continued member", {PKEY}, lambda by: call(by, "resolve_waits")
     finish(conn, claim_one(conn, kind))
+    target_id = enqueue(conn, part, idempotency_key="target")
+    enqueue(conn, kind, idempotency_key="source")
+    source = claim_one(conn, kind)
+    given = {
+        "job_id": source["id"],
+        "lease_no": source["lease_no"],
+        "job": {"job_kind": part, "idempotency_key": "target"},
+    }
+    yield "continue_job, existing job", {PKEY, KEY}, lambda by: call(by, "continue_job", **given)
+    finish(conn, source)
+    yield "discard_job, target of a handover", {PKEY}, lambda by: call(by, "discard_job", job_id=target_id)
 
 
 def replayed_runs(conn: Connection) -> Iterator[Step]:
-    """Two plain runs of a schedule without overlap are replayed together."""
+    """Two runs of a schedule without overlap are replayed together, and the first waits."""
     make_schedule(conn)
     first_id, second_id = dead_run(conn), dead_run(conn)
     yield "replay_job, run", {PKEY, KEY}, lambda by: call(by, "replay_job", job_id=first_id)
-    yield "replay_job, second run", {PKEY, KEY, DONE}, lambda by: call(by, "replay_job", job_id=second_id)
+    yield "replay_job, second run", {PKEY, KEY}, lambda by: call(by, "replay_job", job_id=second_id)
+    first = claim_one(conn, "sync")
+    sleep = {"job_id": first_id, "lease_no": first["lease_no"], "name": "nap", "jobs": Jsonb([{"sleep": "1h"}])}
+    yield "wait_for_jobs, run", {PKEY, WAITING}, lambda by: call(by, "wait_for_jobs", **sleep)
+    yield "claim, kept key", {CLAIM, PKEY, LOCK_KEY, KEY_ORDER}, lambda by: claim(by, "sync")
+    yield "explain_job, kept key", {PKEY, LOCK_KEY, KEY_ORDER}, lambda by: call(by, "explain_job", job_id=second_id)
+    call(conn, "run_job_now", job_id=first_id)
+    call(conn, "resolve_waits")
     call(conn, "finish_jobs", **leases(claim(conn, "sync")))
     call(conn, "stop_job", job_id=second_id)
     yield "run_app_schedule, after a replay", {PKEY, LOCK_KEY}, lambda by: call(by, "run_app_schedule", name="sync")

@@ -87,6 +87,13 @@ def strict_order(history: History) -> Iterator[str]:
 def _blocks(history: History, job: Version, claim: Version) -> bool:
     if history.values(job.kind, "strict_order", claim.began - LAG_SECONDS, claim.at) != {True}:
         return False
+    is_run = str(claim.lock_key).startswith("schedule:")
+    if (
+        is_run
+        and history.has_waited_or_continued(claim)
+        and not (job.is_unfinished and history.has_waited_or_continued(job))
+    ):
+        return False  # a run that keeps the key of its schedule goes first
     if job.status == "dlq":  # unless a newer job of its key has superseded it
         of_key = (other for other in history.versions if job.key and other.full_key == job.full_key)
         return not any(other.key_no > job.key_no and other.at < claim.at for other in of_key)

@@ -56,6 +56,8 @@ JOB_TABLES: Final = {
     "aa_job_wait_item",
     "aa_job_wait_event",
     "aa_job_continuation",
+    "aa_job_handover",
+    "aa_job_schedule_run",
     "aa_job_expiry",
     "aa_job_hold",
     "aa_job_refusal",
