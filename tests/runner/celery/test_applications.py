@@ -118,9 +118,10 @@ def test_registration_warns_of_the_kinds_that_another_application_declares(deplo
 
 def test_commands_print_the_whole_outcome(deploy, capsys):
     deploy("billing")
-    crm = deploy("crm")
+    task = "crm.reports.tasks.send_nightly_summary_to_account_managers"
+    crm = deploy("crm", tasks=[task])
     show_registered(crm.registered, as_json=False)
-    assert "pass namespace= to attach(); description changed to Sends crm.report" in capsys.readouterr().out
+    assert f"pass namespace= to attach(); description changed to Sends {task}" in capsys.readouterr().out
 
 
 def test_applications_without_a_name_differ_in_their_default_queue(deploy):
