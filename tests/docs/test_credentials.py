@@ -61,6 +61,7 @@ def log_in_with_token(login, current_dsn):
 def test_secret_is_read_for_each_connection(login):
     current_dsn = recipe("secret_dsn", lambda text: text.replace("/etc/shop-jobs", str(login.folder)))
     where = conninfo_to_dict(login.dsn)
+    where["dbname"] = where.pop("dbname")  # last, because libpq tolerates a newline after a number
     (login.folder / "dsn").write_text(f"postgresql://?{urlencode(where)}\n")
     psycopg.connect(current_dsn()).close()  # as a handler does
     target = Target(dsn_of(current_dsn))
