@@ -7,9 +7,10 @@ import pytest
 from flask import Flask, current_app, has_app_context
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import NullPool
+from sqlalchemy.exc import IntegrityError
 
-from factories.jobs import make_kind
-from jobrunner import Jobs
+from factories.jobs import make_kind, value
+from jobrunner import Jobs, UncommittedJobWarning
 from jobrunner.testing import call, eager, run_due
 from orms import url_of
 
@@ -73,3 +74,95 @@ def test_called_handler_runs_on_the_application_of_the_test(dsn):
     with shop.app.app_context():
         call(shop.look, {})
         assert shop.seen == [("test", shop.db.session(), "nobody")]
+
+
+@pytest.fixture
+def bank(conn, dsn):
+    """A request that has added an account, and has not committed it."""
+    make_kind(conn, "grant")
+    make_kind(conn, "look")
+    bank = Shop(dsn, is_async=False)
+    db = bank.db
+
+    class Account(db.Model):
+        id = db.Column(db.Integer, primary_key=True)
+        points = db.Column(db.Integer, nullable=False)
+
+    with bank.app.test_request_context():
+        db.create_all()
+        bank.account = Account(id=1, points=0)
+        db.session.add(bank.account)
+        yield bank
+        db.session.close()
+        db.drop_all()
+
+
+def points_after(bank, conn, handler, transaction=None):
+    with eager():
+        bank.jobs.handler("grant")(handler).enqueue(transaction or bank.db.session)
+    assert not bank.db.session().in_nested_transaction()
+    bank.db.session.commit()
+    assert value(conn, "select array_agg(status::text) from mdm.aa_job") == ["done"]
+    return value(conn, "select points from account")
+
+
+@pytest.mark.parametrize("holder", ["session", "other connection"])
+@pytest.mark.parametrize("before_failing", ["connection", "flush", "rollback", "begin_nested"])
+def test_failed_attempt_loses_its_writes(bank, conn, before_failing, holder):
+    def grant(job, ctx):
+        bank.account.points += 10
+        if job.attempts == 1:
+            getattr(bank.db.session, before_failing)()
+            raise ConnectionError
+        ctx.finish(bank.db.session)
+        bank.db.session.commit()
+
+    if holder != "session":
+        bank.db.session.commit()
+    assert points_after(bank, conn, grant, None if holder == "session" else conn) == 10
+
+
+def test_rollback_after_a_refused_commit_keeps_the_job_and_the_writes_of_the_request(bank, conn):
+    def grant():
+        bank.account.points = None
+        with pytest.raises(IntegrityError):
+            bank.db.session.commit()
+        bank.db.session.rollback()
+
+    assert points_after(bank, conn, grant) == 0
+
+
+def test_forgotten_commit_loses_only_the_writes_of_the_session(bank, conn):
+    def grant(ctx):
+        bank.account.points += 1
+        bank.db.session.commit()
+        bank.account.points += 10
+        bank.look.enqueue()
+        ctx.write("update account set points = points + 100")
+
+    with pytest.warns(UncommittedJobWarning):
+        assert points_after(bank, conn, grant) == 101
+
+
+def test_chunks_outlast_a_failed_attempt(bank, conn):
+    def grant(job, ctx):
+        with ctx.chunk() as chunk:
+            chunk.connection.execute("update account set points = points + 1")
+        ctx.connection().execute("update account set points = points + 10")
+        if job.attempts == 1:
+            raise ConnectionError
+
+    assert points_after(bank, conn, grant) == 12
+
+
+def test_error_from_run_due_discards_the_writes_of_the_handler(bank):
+    @bank.jobs.handler("grant")
+    def grant():
+        bank.account.points += 10
+        raise ConnectionError
+
+    grant.enqueue()
+    with pytest.raises(ConnectionError):
+        run_due(bank.db.session, bank.jobs)
+    bank.db.session.commit()
+    assert bank.account.points == 0

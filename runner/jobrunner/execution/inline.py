@@ -52,6 +52,7 @@ class InlineAttempt(Attempt):
             connection as it is, and leaves settings and deferred checks to the caller's commit.
         is_atomic: Whether a failure undoes the handler's writes, and leaves the caller's transaction usable.
         is_bulk: Whether it serves a call of a bulk handler.
+        has_lent_connection: Whether the handler has asked for the caller's connection.
     """
 
     def __init__(self, caller: Caller, *, is_job: bool = True, is_atomic: bool = False) -> None:
@@ -62,6 +63,7 @@ class InlineAttempt(Attempt):
         self.is_job = is_job
         self.is_atomic = is_atomic
         self.is_bulk = False
+        self.has_lent_connection = False
         self._loan: Loan | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._plain_chunk = ExitStack()  # has the savepoint of a chunk on a connection that is not lent
@@ -118,6 +120,7 @@ class InlineAttempt(Attempt):
 
     def _lend(self) -> Any:
         """Return the driver's connection behind the caller's. The runner's rules apply only to that of psycopg."""
+        self.has_lent_connection = True
         if self._loan is None:
             connection = self._driver_connection()
             psycopg = sys.modules.get("psycopg")
