@@ -497,7 +497,7 @@ class Jobs(Mapping[str, Handler]):
         *,
         ids: Iterable[int] | None = None,
         tenant_id: TenantFilter = ...,
-        kind: Kind[..., Any] | str | Iterable[Kind[..., Any] | str] | None = None,
+        kind: Kind[..., Any] | str | Kind[..., Any] | Iterable[Kind[..., Any] | str] | None = None,
         status: str | Iterable[str] | None = None,
         before: int | None = None,
         limit: int | None = None,
@@ -509,7 +509,7 @@ class Jobs(Mapping[str, Handler]):
         *,
         ids: Iterable[int] | None = None,
         tenant_id: TenantFilter = ...,
-        kind: Kind[..., Any] | str | Iterable[Kind[..., Any] | str] | None = None,
+        kind: Kind[..., Any] | str | Kind[..., Any] | Iterable[Kind[..., Any] | str] | None = None,
         status: str | Iterable[str] | None = None,
         before: int | None = None,
         limit: int | None = None,
@@ -520,7 +520,7 @@ class Jobs(Mapping[str, Handler]):
         *,
         ids: Iterable[int] | None = None,
         tenant_id: TenantFilter = ...,
-        kind: Kind[..., Any] | str | Iterable[Kind[..., Any] | str] | None = None,
+        kind: Kind[..., Any] | str | Kind[..., Any] | Iterable[Kind[..., Any] | str] | None = None,
         status: str | Iterable[str] | None = None,
         before: int | None = None,
         limit: int | None = None,
@@ -839,7 +839,7 @@ class Jobs(Mapping[str, Handler]):
         *,
         concurrency: int = 4,
         grace: float | str | timedelta = 30.0,
-        kinds: Iterable[Kind[..., Any] | str] = (),
+        kinds: Kind[..., Any] | Iterable[Kind[..., Any] | str] = (),
         queues: Iterable[str] = (),
     ) -> AbstractAsyncContextManager[None]:
         """Run jobs in this process during an `async with` block.
@@ -923,8 +923,10 @@ def _checked(settings: Mapping[str, Any]) -> Mapping[str, Any]:
     return settings
 
 
-def listed_names(given: Iterable[Kind[..., Any] | str]) -> list[str]:
+def listed_names(given: Kind[..., Any] | Iterable[Kind[..., Any] | str]) -> list[str]:
     """Return the names in the argument `kinds` or `queues` of `Jobs.running`."""
+    if isinstance(given, Kind):
+        return [given.job_kind]
     return given.split(",") if isinstance(given, str) else [name_of(each) for each in given]
 
 

@@ -159,7 +159,7 @@ class CeleryJobs(Jobs):
         *,
         concurrency: int = 1,
         grace: float | str | timedelta = inf,
-        kinds: Iterable[Kind[..., Any] | str] = (),
+        kinds: Kind[..., Any] | Iterable[Kind[..., Any] | str] = (),
         queues: Iterable[str] = (),
     ) -> AsyncIterator[None]:
         """As `Jobs.running`, but by default with one job at a time, and with all the time that it needs to finish."""
