@@ -7,7 +7,8 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
-  c_replaced constant text[] := array(select jsonb_array_elements_text(p_options -> 'replaces'));
+  c_replaced constant text[] := array(select jsonb_array_elements_text(p_options -> 'replaces'))
+    || array(select p_name where cardinality(p_kinds) = 0);
 begin
   perform mdm.require_isolation();
   perform mdm._refuse_bound_login();
@@ -32,5 +33,5 @@ $$;
 
 comment on function mdm.describe_application(text, text[], jsonb) is
   'Records that an application declares these kinds, after declare_job_kind. The option replaces lists the '
-  'applications whose earlier records are removed, such as this one and its former name. Errors: MJ005 empty name; '
-  'MJ007 the login is bound to tenants.';
+  'applications whose earlier records are removed, such as this one and its former name. With no kinds, the '
+  'application is forgotten. Errors: MJ005 empty name; MJ007 the login is bound to tenants.';

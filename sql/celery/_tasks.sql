@@ -11,7 +11,7 @@ $$;
 
 comment on function mdm._celery_kinds() is 'Returns the kinds that can have Celery tasks. Private.';
 
--- A task or queue may have "::" in its own name, so only the namespace of a recorded application counts as one.
+-- A task or queue may have "::" in its own name, so only the caller's namespace and the recorded ones count.
 create or replace function mdm._foreign_celery_kinds(p_namespace text)
 returns text[]
 language plpgsql
@@ -20,9 +20,11 @@ parallel safe
 as $$
 declare
   c_namespaces constant text[] := array(
-    select distinct substring(a.name from '^([^:]+)::')
+    select substring(a.name from '^([^:]+)::')
     from mdm.aa_job_declaration d
-    cross join unnest(d.applications) a (name));
+    cross join unnest(d.applications) a (name)
+    union
+    select p_namespace);
 begin
   return array(
     select k.job_kind

@@ -13,6 +13,8 @@ from typing import Any, Final
 
 NAMESPACE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_-]{0,49}")
 SEPARATOR: Final = "::"
+UNNAMED: Final = "__main__"
+QUEUE_LABEL: Final = " (queue "
 SHARED_PREFIXES: Final = ("celery:", "beat:")  # of the kinds that are not named after a task
 
 
@@ -39,16 +41,32 @@ class Application:
     kinds: frozenset[str]
 
     def resembles(self, name: str, kinds: Collection[str]) -> bool:
-        """One must have all the tasks of the other. Having some in common proves nothing: libraries define tasks."""
+        """One must have all the tasks of the other. Having some in common proves nothing: libraries define tasks.
+
+        Even that is not enough, because Celery gives all the applications of one code base the same tasks.
+        """
+        own_namespace, own_main, own_queue = _parts(self.name)
+        namespace, main, queue = _parts(name)
+        if namespace not in ("", own_namespace):  # the same code may be deployed in several
+            return False
+        if queue != own_queue and (main != own_main or main == UNNAMED):
+            return False
         fewer, more = sorted([_tasks(self.name, self.kinds), _tasks(name, kinds)], key=len)
         return fewer <= more if fewer else not more
 
 
 def application_name(app: Any, namespace: str | None) -> str:
     """Many applications have no name or a common one, but those that shared a broker differ in their default queue."""
-    name = str(app.main or "__main__")
+    name = str(app.main or UNNAMED)
     queue = app.conf.task_default_queue
-    return qualified(namespace, name if queue in ("celery", name) else f"{name} (queue {queue})")
+    return qualified(namespace, name if queue == "celery" else f"{name}{QUEUE_LABEL}{queue})")
+
+
+def _parts(application: str) -> tuple[str, str, str]:
+    """Return the namespace, name and queue in an `application_name`. Those that it leaves out are empty."""
+    name, _, queue = application.partition(QUEUE_LABEL)
+    namespace, _, main = name.rpartition(SEPARATOR)
+    return namespace, main, queue.removesuffix(")")
 
 
 def _tasks(application: str, kinds: Collection[str]) -> set[str]:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Final, Protocol
 
-from jobrunner.db.queries.registration import applications_by_kind, describe_application
+from jobrunner.db.queries.registration import applications_by_kind, describe_application, may_describe_application
 from jobrunner.db.session import Session
 from jobrunner.job import traits_of
+
+RENAMED: Final = " (renamed)"  # ends a former name, which stays recorded in case it comes back
 
 
 class Application(Protocol):
@@ -48,16 +50,27 @@ def record_applications(session: Session, handlers: Mapping[str, object], *, may
     others = OtherApplications()
     for application in {traits_of(handler).application for handler in handlers.values()} - {None}:
         declarers = session.run(applications_by_kind())
-        recorded = _kinds_by_application(declarers)
-        own_names = _own_names(application, recorded)
-        for name in recorded.keys() - own_names:
+        everyone = _kinds_by_application(declarers)
+        recorded = {name: kinds for name, kinds in everyone.items() if not name.endswith(RENAMED)}
+        # A former name that merely starts is an old runner. If it is deployed again, it is an application of its own.
+        was_renamed = application.name + RENAMED in everyone
+        is_old_runner = was_renamed and may_be_old
+        is_new = not was_renamed and application.name not in recorded
+        versions = _other_versions(application, recorded) if is_new or is_old_runner else set()
+        strangers = recorded.keys() - versions - {application.name}
+        for name in strangers:
             others.kinds.update(recorded[name])
             if recorded[name].isdisjoint(application.kinds):
                 others.separate_kinds.update(recorded[name])
-        kinds = application.kinds.intersection(handlers) if may_be_old else application.kinds
-        latest = {kind: names[0] for kind, names in declarers.items() if kind in kinds}
-        others.taken_over.update({kind: name for kind, name in latest.items() if name not in own_names})
-        session.run(describe_application(name=application.name, kinds=kinds, replaces=() if may_be_old else own_names))
+        kinds = application.kinds.intersection(handlers) if may_be_old and not versions else application.kinds
+        latest = {kind: next((name for name in declarers.get(kind, ()) if name in recorded), "") for kind in kinds}
+        others.taken_over.update({kind: name for kind, name in latest.items() if name in strangers})
+        if is_old_runner or not session.run(may_describe_application()):
+            continue
+        for name in versions:
+            session.run(describe_application(name=name + RENAMED, kinds=recorded[name], replaces=[name]))
+        replaced = [] if may_be_old else [application.name, application.name + RENAMED]
+        session.run(describe_application(name=application.name, kinds=kinds, replaces=replaced))
     return others
 
 
@@ -69,14 +82,7 @@ def _kinds_by_application(declarers: Mapping[str, list[str]]) -> dict[str, set[s
     return dict(found)
 
 
-def _own_names(application: Application, recorded: Mapping[str, set[str]]) -> set[str]:
-    """Return its present and former names.
-
-    The same code with entirely different kinds has either just moved to a new namespace, or is deployed twice.
-    """
-    is_new = application.name not in recorded
-    return {application.name} | {
-        name
-        for name, kinds in recorded.items()
-        if application.resembles(name, kinds) and (is_new or not kinds.isdisjoint(application.kinds))
-    }
+def _other_versions(application: Application, recorded: Mapping[str, set[str]]) -> set[str]:
+    """Return its other name, if it has one. Where several applications look alike, a resemblance proves nothing."""
+    alike = {name for name, kinds in recorded.items() if application.resembles(name, kinds)}
+    return alike if len(alike) == 1 else set()

@@ -19,6 +19,7 @@ from jobrunner.db.queries.registration import (
     declare_job_kind,
     declare_shared_limit,
     describe_handler,
+    forgetting_statement,
     may_register,
     orphaned_schedules,
     refused_reactions,
@@ -41,8 +42,8 @@ MESSAGES: Final = {
     "schedule_dropped": "its schedule was dropped: `jobrunner kinds --register --overwrite` restores it",
     "schedule_name_taken": "not scheduled, because a schedule of jobs.schedules has its name: drop that one, and run"
     " `jobrunner kinds --register --overwrite`",
-    "shared": "{value}, another Celery application, declares it too, so they take each other's jobs: unless that is a"
-    " former name of this one, pass namespace= to attach()",
+    "shared": "{value}, another Celery application, declares it too, so they take each other's jobs: pass"
+    " namespace= to attach() or, if that is a former name of this one, forget it with",
     "superseded": "not applied, because newer code has registered it: to roll back, run `jobrunner kinds --register`",
     "unannotated": "{value}, its on_death handler, will get a dict: annotate it with `dead: DeadJob`, or with"
     " `dead: dict` to keep the dict",
@@ -148,7 +149,8 @@ def _declare(
 def _with_clash(entry: Registered, others: OtherApplications) -> Registered:
     if entry.kind not in others.taken_over:
         return entry
-    warning = MESSAGES["shared"].format(value=others.taken_over[entry.kind])
+    name = others.taken_over[entry.kind]
+    warning = f"{MESSAGES['shared'].format(value=name)} `{forgetting_statement(name)}`"
     return Registered(entry.kind, warning if entry.outcome == "unchanged" else f"{warning}; {entry.outcome}")
 
 

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 import pytest
 from celery import Celery
 from celery.schedules import crontab
+from psycopg.conninfo import make_conninfo
 
 from celerykit import fates, shop_of
 from factories.jobs import call, value
@@ -108,9 +109,9 @@ def test_invalid_namespace_is_refused(namespace):
 def test_registration_warns_of_the_kinds_that_another_application_declares(deploy, caplog, mode):
     assert not reported(deploy("billing", task_default_queue="billing"))
     crm = deploy("crm", task_default_queue="crm", mode=mode)
-    assert reported(crm, "billing, another") >= {"beat:nightly", "celery:celery.other", "mail"}
+    assert reported(crm, "billing (queue billing), another") >= {"beat:nightly", "celery:celery.other", "mail"}
     assert reported(crm).isdisjoint({"celery:crm", "crm.report"})
-    assert reported(deploy("billing", task_default_queue="billing"), "crm, another") == reported(crm)
+    assert reported(deploy("billing", task_default_queue="billing"), "(queue crm), another") == reported(crm)
     for entry in crm.registered:
         log_outcome(entry)
     assert {each.fields["job_kind"] for each in caplog.records if each.levelno == logging.WARNING} == reported(crm)
@@ -121,7 +122,7 @@ def test_commands_print_the_whole_outcome(deploy, capsys):
     task = "crm.reports.tasks.send_nightly_summary_to_account_managers"
     crm = deploy("crm", tasks=[task])
     show_registered(crm.registered, as_json=False)
-    assert f"pass namespace= to attach(); description changed to Sends {task}" in capsys.readouterr().out
+    assert f"('billing', '{{}}')`; description changed to Sends {task}" in capsys.readouterr().out
 
 
 def test_applications_without_a_name_differ_in_their_default_queue(deploy):
@@ -143,7 +144,7 @@ def test_cleanup_stays_until_no_application_declares_it(deploy, conn):
 @pytest.mark.parametrize("namespace", [None, "ours"])
 def test_renamed_application_is_not_another_one(deploy, conn, namespace):
     deploy("shop", namespace, tasks=["report"], cleans_up=True)
-    assert not reported(deploy("store", namespace, tasks=["report", "new"], task_default_queue="main"))
+    assert not reported(deploy("store", namespace, tasks=["report", "new"]))
     assert not reported(deploy("shop", namespace, tasks=["report"], cleans_up=True, mode="start"))
     assert not any("cleanup" in name for name in schedules(conn))
 
@@ -170,3 +171,59 @@ def test_move_to_a_namespace_ends_the_warnings(deploy):
     deploy("crm")
     assert not reported(deploy("crm", "crm"), "has no handler")
     assert not reported(deploy("billing"))
+
+
+def test_same_code_can_be_deployed_in_two_namespaces(deploy, conn):
+    deploy("shop", "eu")
+    assert not reported(deploy("shop", "us"), "has no handler")
+    assert value(conn, "select applications from mdm.v_job_kind where job_kind = 'eu::mail'") == ["eu::shop"]
+
+
+def test_application_without_a_record_sees_its_own_queue(deploy, conn):
+    shop = deploy("shop", "eu")
+    conn.execute("update mdm.aa_job_declaration set applications = '{}'")
+    shop.app.send_task("mail")
+    with shop.app.connection_for_read() as broker:
+        assert broker.channel().queue_declare("celery", passive=True).message_count == 1
+
+
+@pytest.mark.parametrize("names", [("billing", "crm"), (None, None)])
+def test_applications_with_the_same_tasks_differ_in_their_default_queue(deploy, conn, names):
+    deploy(names[0], tasks=["report"], task_default_queue="billing", cleans_up=True)
+    assert reported(deploy(names[1], tasks=["report"], task_default_queue="crm"))
+    assert CLEANUP in schedules(conn)
+
+
+def test_application_may_change_its_default_queue(deploy, conn):
+    deploy("shop", cleans_up=True)
+    assert not reported(deploy("shop", task_default_queue="main"))
+    assert CLEANUP not in schedules(conn)
+
+
+def test_former_name_that_is_deployed_again_is_another_application(deploy, conn):
+    deploy("billing", tasks=["report"], cleans_up=True)
+    deploy("crm", tasks=["report"])
+    assert reported(deploy("billing", tasks=["report"], cleans_up=True))
+    assert reported(deploy("crm", tasks=["report"]))
+    deploy("crm", tasks=["report"])
+    assert CLEANUP in schedules(conn)
+
+
+def test_old_and_new_runners_may_restart_during_a_rename(deploy):
+    for name in "shop", "store", "shop", "store":
+        assert not reported(deploy(name, tasks=["report"], mode="start"))
+    assert not reported(deploy("store", tasks=["report"]))
+
+
+def test_statement_in_the_warning_forgets_a_former_name(deploy, conn):
+    deploy("ada's shop", tasks=["shop.report"], cleans_up=True)
+    conn.execute(dict(deploy("store").registered)["mail"].split("`")[1])
+    deploy("store")
+    assert CLEANUP not in schedules(conn)
+
+
+def test_login_that_may_not_record_applications_still_registers(fresh_dsn, connect):
+    connect(dsn=fresh_dsn).execute("revoke execute on function mdm.describe_application from mdm_admin")
+    with shop_of(fresh_dsn) as shop:
+        registered = register(make_conninfo(fresh_dsn, user="test_mdm_admin"), shop.jobs)
+    assert {outcome for _, outcome in registered} == {"registered"}

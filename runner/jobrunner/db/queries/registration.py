@@ -15,6 +15,11 @@ def may_register() -> Call[bool]:
     return Call("select has_function_privilege('mdm.declare_job_kind'::regproc, 'execute')", value)
 
 
+def may_describe_application() -> Call[bool]:
+    """Return whether this login may record applications. One with grants on single functions may lack this one."""
+    return Call("select has_function_privilege('mdm.describe_application'::regproc, 'execute')", value)
+
+
 def declare_job_kind(
     *, job_kind: str, settings: Mapping[str, Any], schedule: Mapping[str, Any] | None, mode: str
 ) -> Call[Rows]:
@@ -46,6 +51,12 @@ def describe_application(*, name: str, kinds: Iterable[str], replaces: Iterable[
     """Record that an application declares these kinds, in place of all that is recorded for `replaces`."""
     options = Jsonb({"replaces": list(replaces)})
     return function_call("describe_application", nothing, name=name, kinds=list(kinds), options=options)
+
+
+def forgetting_statement(name: str) -> str:
+    """Return the SQL with which an operator removes the record of an application."""
+    escaped = name.replace("'", "''")
+    return f"select mdm.describe_application('{escaped}', '{{}}')"
 
 
 def applications_by_kind() -> Call[dict[str, list[str]]]:
