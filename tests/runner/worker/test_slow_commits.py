@@ -1,6 +1,7 @@
 """A runner beside a database whose commits are slow, or wait for a standby."""
 
 from math import inf
+from time import sleep
 
 import psycopg
 import pytest
@@ -180,6 +181,46 @@ def test_first_job_with_a_rate_is_released_after_the_standby_has_stalled(servers
             devserver.start(standby.base, options=PRIMARY, port=standby.port)
         eventually(lambda: status(conn, job_id) == "done")
     assert job(conn, job_id)["releases"] > 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{"mode": Mode.ONCE}, {"max_jobs": 1}])
+def test_process_for_one_job_starts_it_despite_a_distant_standby(servers, primary, monkeypatch, options):
+    flush_claim = confirmation.flush_claim
+
+    def flush_slowly(*lease):
+        sleep(0.05)  # longer than the job has to start
+        return flush_claim(*lease)
+
+    def is_done_after_a_run():
+        drain(servers[0].dsn(), {"paced": noop}, **options)
+        return status(primary, job_id) == "done"
+
+    monkeypatch.setattr(confirmation, "flush_claim", flush_slowly)
+    job_id = enqueue(primary, make_kind(primary, "paced", max_rate="100/s", burst=1))
+    assert any(is_done_after_a_run() for _ in range(20))  # an overloaded machine can miss the start too
+
+
+@pytest.mark.slow
+def test_drain_ends_after_losing_the_answer_that_a_locked_job_was_superseded(servers, primary, canceller, monkeypatch):
+    locked_id = enqueue(primary, "capped", idempotency_key="k")
+    cancel_before_flush(monkeypatch, canceller, locked_id)
+    run = Session.run
+
+    def lose_release(session, call):
+        found = run(session, call)
+        if session.name == "fetcher" and found == {locked_id}:
+            raise psycopg.OperationalError("the connection was lost")
+        return found
+
+    monkeypatch.setattr(Session, "run", lose_release)
+    monkeypatch.setattr(confirmation, "DRAIN_SECONDS", 3600)
+    with serving(servers[0].dsn(), {"capped": noop}, mode=Mode.DRAIN) as runner:
+        eventually(lambda: runner.pool.fetcher._confirmation.due_at < inf)
+        enqueue(primary, "capped", idempotency_key="k", on_conflict="update")
+        canceller.rollback()
+        runner.end()
+    assert statuses(primary) == {"done": 2}
 
 
 def is_unflushed(dsn, kind):

@@ -120,7 +120,8 @@ class Confirmation:
             raise
         found = list(zip(self._abandoned, states, strict=True))
         self._keep([lease for lease, state in found if state == "running"])
-        return [lease for lease, state in found if state != "running"]
+        # A pending or done job was released or superseded by an earlier call, as by one whose answer was lost.
+        return [lease for lease, state in found if state not in ("running", "pending", "done")]
 
     def _release(self, unstarted_after_epoch: float, reason: str, level: int) -> set[int]:
         known = [lease.row.id for lease in self._leases.held]

@@ -19,6 +19,9 @@ LONGEST_WAIT_SECONDS: Final = 0.25  # the longest wait for a token, so that a ra
 START_SHARE: Final = 0.75  # the part of a job's time to start that it may spend queued; the rest is for waking a worker
 MIN_START_SECONDS: Final = 0.02  # a runner cannot reliably start a job faster than this
 LAG_SAMPLES: Final = 3  # the fastest of this many recent claims is the baseline for claim latency
+# A process with --once or --max-jobs may end before it has that many samples, and so would never start a job behind a
+# distant standby. It takes this much of its first wait for the standby to be normal.
+DISTANT_STANDBY_SECONDS: Final = 0.25
 
 
 def queued_seconds(start_within: float) -> float:
@@ -38,12 +41,13 @@ def start_seconds(claimed: Claimed) -> dict[str, float]:
 class FleetRates:
     """The rate information from the latest claim. Used only by the fetcher's thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_job_limit: bool = False) -> None:
         self.claim_in_seconds = inf  # until a waiting job gets its token
         self.per_tenant_kinds: set[str] = set()
         self._reported: Mapping[str, KindRate] = {}
         self._retry_seconds = FIRST_RETRY_SECONDS
         self._lags: deque[float] = deque(maxlen=LAG_SAMPLES)
+        self._normal_flush_seconds = DISTANT_STANDBY_SECONDS if has_job_limit else 0.0
 
     @property
     def awaited(self) -> bool:
@@ -66,7 +70,8 @@ class FleetRates:
             return {}
         claimed_at = claimed[0].claimed_epoch
         if not self._lags:  # or a stalled standby, during which other runners have taken tokens too, would seem normal
-            self._lags.append(now - claimed.flush_seconds - claimed_at)
+            stall_seconds = max(0.0, claimed.flush_seconds - self._normal_flush_seconds)
+            self._lags.append(now - stall_seconds - claimed_at)
         self._lags.append(now - claimed_at)
         return {kind: claimed_at + min(self._lags) + seconds for kind, seconds in within.items()}
 
