@@ -166,7 +166,8 @@ $$;
 comment on function mdm._latest_job_for(bigint) is
   'Returns the latest job in the workflow of a joinable job, or of the newer job that has superseded it. Private.';
 
--- Two jobs can hand over to each other at the same moment, so a cycle cannot be refused when it is written.
+-- Two jobs can hand over to each other at the same moment, so a cycle cannot be refused when it is written. A job
+-- without a handover need not be the end: a successor may have been superseded.
 create or replace function mdm._is_handover_cyclic(p_job_id bigint)
 returns boolean
 language plpgsql
@@ -180,8 +181,8 @@ begin
       union
       select l.id, false
       from reached r
-      cross join lateral (select a.target_id from mdm.aa_job_handover a where a.job_id = r.id offset 0) h
-      cross join lateral mdm._latest_job_for(h.target_id) l)
+      left join lateral (select a.target_id from mdm.aa_job_handover a where a.job_id = r.id offset 0) h on true
+      cross join lateral mdm._latest_job_for(coalesce(h.target_id, r.id)) l)
     select from reached r where r.id = p_job_id and not r.is_start);
 end
 $$;
@@ -216,7 +217,11 @@ as $$
   from (
     select not l.is_superseded as is_for_batches,
       coalesce((
-        select case when not mdm._is_handover_cyclic(h.job_id) then h.target_id end
+        select case
+          -- Every cycle has a step back to a lower ID. Checking the other steps too would read a long chain at each.
+          when h.target_id > h.job_id then h.target_id
+          when not mdm._is_handover_cyclic(h.job_id) then h.target_id
+        end
         from mdm.aa_job_handover h
         where h.job_id = l.id), l.id) as id
     from mdm._latest_job_for(p_child_id) l
@@ -239,6 +244,7 @@ set jit = off
 as $$
 declare
   v_old record;
+  v_next_id bigint;
   v_count int := 0;
 begin
   for v_old in
@@ -246,6 +252,15 @@ begin
     from unnest(p_child_ids) c (id)
     cross join lateral mdm._job_to_follow(c.id) f
   loop
+    -- Go to the end of a chain of handovers, because _close_waits would recurse for each step.
+    loop
+      select f.id
+      into v_next_id
+      from mdm._job_to_follow(v_old.successor_id) f
+      where f.is_for_batches or not v_old.is_for_batches;
+      exit when not found;
+      v_old.successor_id := v_next_id;
+    end loop;
     update mdm.aa_job_wait_item i
     set child_id = v_old.successor_id,
       (outcome, ended_at) = (select s.* from mdm._outcome_of_deleted_target(v_old.successor_id) s where i.wait_no > 0)

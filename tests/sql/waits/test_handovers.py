@@ -3,7 +3,7 @@
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import call, claim_one, enqueue, fail, job, make_kind, status, stored, value
+from factories.jobs import call, claim_one, enqueue, fail, job, make_due, make_kind, status, stored, value
 from factories.waits import brief, continue_job, finish_with, resolve, resume, start_parent, wait
 
 PLAN = {"job_kind": "plan", "idempotency_key": "order-1"}
@@ -97,3 +97,49 @@ def test_jobs_that_continue_in_each_other_end_the_wait(conn, ids):
     wait(conn, start_parent(conn), PLAN, BILL)
     assert brief(resume(conn)[1]) == [None, None]
     purge(conn, *ids.values())
+
+
+def test_circle_through_a_superseded_successor_ends_the_wait(conn, ids):
+    conn.execute("set statement_timeout = '20s'")
+    older_id = continue_job(conn, claim_one(conn, "plan"), job_kind="reindex")
+    older = claim_one(conn)
+    newer_id = enqueue(conn, "reindex", idempotency_key="order-1", on_conflict="update")
+    fail(conn, older)
+    make_due(conn, older_id)
+    continue_job(conn, claim_one(conn, limit=2), job_kind="callback", idempotency_key="other")
+    hand_over(conn, "callback", PLAN)
+    assert job(conn, older_id)["last_error"] == f"superseded by {newer_id}"
+    wait(conn, start_parent(conn), PLAN)
+    assert brief(resume(conn)[1]) == [None]
+
+
+def make_chain(conn, length):
+    """Have plan continue in a poller whose key is updated during every run. Returns the jobs that are done."""
+    hand_over(conn, "plan", SHIP)
+    done_ids = []
+    for _ in range(length):
+        running = claim_one(conn, "ship")
+        enqueue(conn, **{**SHIP, "on_conflict": "update"})
+        continue_job(conn, running)
+        done_ids.append(running["id"])
+    return done_ids
+
+
+def test_batch_goes_to_the_end_of_a_chain_at_once(conn):
+    """Otherwise resolve_waits recurses for each step, and a long chain exhausts its stack."""
+    make_chain(conn, 3)
+    conn.execute("select mdm.enqueue_batch(%s, %s)", [Jsonb([PLAN]), Jsonb({"job_kind": "callback"})])
+    last = claim_one(conn, "ship")
+    assert value(conn, "select child_id from mdm.aa_job_wait_item") == last["id"]
+    assert resolve(conn) == 0
+    finish_with(conn, last, "shipped")
+    assert resolve(conn) == 1
+
+
+def test_purge_does_not_read_the_rest_of_a_chain(conn):
+    done_ids = make_chain(conn, 100)
+    scans = "select idx_scan + seq_scan from pg_stat_xact_user_tables where relname = 'aa_job_handover'"
+    with conn.transaction():
+        before = value(conn, scans)
+        purge(conn, *done_ids[:3])
+        assert value(conn, scans) - before < len(done_ids)
