@@ -84,10 +84,10 @@ begin
     claimed_together = case when mdm._is_workflow(j.id) then j.claimed_together end,
     completed_at = null
   where j.id = p_job.id;
+  perform mdm._note_replayed_run(p_job);  -- before its children, which would otherwise be taken for runs
   -- The job is pending by now, which ends the recursion if it is part of a cycle.
   perform mdm._repeat_last_wait(p_job.id, p_reason, p_actor_principal_id);
   perform mdm._restart_expiry(p_job.id);
-  perform mdm._note_replayed_run(p_job);
   if p_job.lock_key is not null then  -- a callback that waits for its batch again no longer blocks a strict key
     perform mdm._request_wake_ups(array[p_job.id]);
   end if;

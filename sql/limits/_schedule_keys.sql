@@ -150,8 +150,49 @@ $$;
 comment on function mdm._candidates_in_family(uuid, text, bigint[], mdm._key_rules, mdm._floor[]) is
   'Returns each kind''s first due jobs that may take a kept lock key, and their blocker under strict_order. Private.';
 
--- Each new row clears away a few rows of runs that have ended. A descendant that has the schedule's key is no run, and
--- gets no row.
+-- A parent's item names the latest job of its child.
+create or replace function mdm._descends_from_run(p_job mdm.aa_job)
+returns boolean
+language plpgsql
+stable
+parallel safe
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  c_latest_id constant bigint := mdm._latest_job(p_job.id);
+  c_run_ids constant bigint[] :=
+    mdm._runs_keeping_key(p_job.tenant_id, mdm._schedule_lock_key(mdm._schedule_name_of(p_job)));
+begin
+  return c_run_ids is not null and mdm._is_in_family(c_latest_id, array_remove(c_run_ids, c_latest_id));
+end
+$$;
+
+comment on function mdm._descends_from_run(mdm.aa_job) is
+  'Returns whether a job with the lock key of a schedule descends from a run that keeps that key. Private.';
+
+-- An application may give the key to other work, which must not stop the schedule for as long as it waits. The
+-- idempotency key identifies a run from before the schedule's kind was changed.
+create or replace function mdm._only_shares_schedule_key(p_job mdm.aa_job)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_schedule constant mdm.aa_job_schedule :=
+    mdm._schedule_without_overlap(p_job.tenant_id, mdm._schedule_name_of(p_job));
+  c_first constant mdm.aa_job := (select j from mdm.aa_job j where j.id = (select mdm._first_job(p_job.id)));
+begin
+  return (coalesce(c_first.job_kind, p_job.job_kind) <> c_schedule.job_kind) is true
+    and starts_with(coalesce(c_first.idempotency_key, p_job.idempotency_key), c_schedule.name || '@') is not true;
+end
+$$;
+
+comment on function mdm._only_shares_schedule_key(mdm.aa_job) is
+  'Returns whether the workflow of a job with the lock key of a schedule began in another kind. Private.';
+
+-- Each new row clears away a few rows of runs that have ended.
 create or replace function mdm._keep_schedule_key(p_job mdm.aa_job)
 returns void
 language plpgsql
@@ -163,9 +204,7 @@ declare
   c_lock_key constant text := mdm._schedule_lock_key(mdm._schedule_name_of(p_job));
   c_tenant constant uuid := mdm._tenant_or_nil(p_job.tenant_id);
 begin
-  if c_lock_key is null or mdm._is_in_family(p_job.id,
-    array_remove(mdm._runs_keeping_key(p_job.tenant_id, c_lock_key), mdm._latest_job(p_job.id)))
-  then
+  if c_lock_key is null or mdm._only_shares_schedule_key(p_job) or mdm._descends_from_run(p_job) then
     return;
   end if;
   insert into mdm.aa_job_schedule_run (lock_key, tenant, first_id)

@@ -19,18 +19,27 @@ comment on index mdm.ix_aa_job_schedule_run_first is 'Finds the row to delete wi
 insert into mdm.aa_job_schedule_run (lock_key, tenant, first_id)
 select distinct r.lock_key, coalesce(r.tenant_id, '00000000-0000-0000-0000-000000000000'), r.first_id
 from (
-  select j.lock_key, j.tenant_id, coalesce(c.first_id, j.id) as first_id
+  select j.lock_key, j.tenant_id, coalesce(c.first_id, j.id) as first_id, j.job_kind, j.idempotency_key
   from mdm.aa_job j
   left join mdm.aa_job_continuation c on c.job_id = j.id
   where starts_with(j.lock_key, 'schedule:')
     and j.completed_at is null
     and (c.job_id is not null or exists (select from mdm.aa_job_wait w where w.job_id = j.id and w.wait_no > 0))
   union all
-  select 'schedule:' || (s.value #>> '{}'), j.tenant_id, c.first_id
+  select 'schedule:' || (s.value #>> '{}'), j.tenant_id, c.first_id, j.job_kind, j.idempotency_key
   from mdm.aa_job_continuation c
   join mdm.aa_job_step s on s.job_id = c.job_id and s.name = 'jobrunner.schedule'
   join mdm.aa_job j on j.id = c.job_id
-  where j.completed_at is null) r;
+  where j.completed_at is null) r
+left join mdm.aa_job f on f.id = r.first_id
+-- A workflow that began in another kind only shares the key.
+where not exists (
+  select
+  from mdm.aa_job_schedule s
+  where 'schedule:' || s.name = r.lock_key
+    and coalesce(s.tenant_id::text, '') = coalesce(r.tenant_id::text, '')
+    and s.job_kind <> coalesce(f.job_kind, r.job_kind)
+    and starts_with(coalesce(f.idempotency_key, r.idempotency_key), s.name || '@') is not true);
 
 create table mdm.aa_job_handover (
   job_id bigint primary key,

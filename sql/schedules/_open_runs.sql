@@ -88,7 +88,8 @@ begin
   end if;
   v_open_id := coalesce(mdm._open_run(c_schedule), p_chosen_id);
   if v_open_id is not null and (mdm._has_waited_or_continued(p_job.id) or mdm._has_waited_or_continued(v_open_id)) then
-    return v_open_id;
+    -- A descendant is no run, and its run may be waiting for this replay.
+    return case when not mdm._descends_from_run(p_job) then v_open_id end;
   end if;
   return null;
 end
@@ -105,7 +106,10 @@ as $$
 declare
   c_schedule constant mdm.aa_job_schedule := mdm._schedule_of_run(p_job);
 begin
-  if c_schedule.id is not null and mdm._unfinished_job_of(c_schedule.replayed_job_id) is null then
+  if c_schedule.id is not null
+    and mdm._unfinished_job_of(c_schedule.replayed_job_id) is null
+    and not mdm._descends_from_run(p_job)
+  then
     update mdm.aa_job_schedule s set replayed_job_id = mdm._first_job(p_job.id) where s.id = c_schedule.id;
   end if;
   if mdm._schedule_name_of(p_job) is not null and mdm._has_waited_or_continued(p_job.id) then

@@ -215,6 +215,7 @@ set mdm.objects_of_engine = '
   routine _delay_after_crash 2 aa_job aa_job_kind;
   routine _delete_jobs 3 _int8 text uuid;
   routine _delete_schedule_backlog 1 timestamptz;
+  routine _descends_from_run 1 aa_job;
   routine _describe_cool_down 3 aa_job_cool_down aa_job_kind text;
   routine _describe_hold 2 _int8 text;
   routine _describe_jobs_ahead 3 int8 int4 text;
@@ -522,6 +523,7 @@ set mdm.objects_of_engine = '
   routine _notify_schedules 0;
   routine _obstacles 1 aa_job;
   routine _often_released_jobs 1 text;
+  routine _only_shares_schedule_key 1 aa_job;
   routine _open_batch_wait 1 int8;
   routine _open_run 1 aa_job_schedule;
   routine _open_writers 1 aa_job_survey;

@@ -1,6 +1,7 @@
 """A run of a schedule without overlap that has waited or continued keeps the other runs from starting."""
 
 import pytest
+from psycopg.types.json import Jsonb
 
 from factories.jobs import call, claim, claim_one, enqueue, fail, finish, make_due, make_kind, make_tenant, value
 from factories.schedule_runs import LOCK_KEY, dead_run, fire, make_schedule, replayed_runs, run, waiting_run
@@ -177,3 +178,46 @@ def test_explanation_and_warning_name_the_run(conn):
     send(conn, "go")
     successor = continue_without_key(conn, resume(conn, kind="sync")[0])
     assert reasons(conn, second_id) == {"lock key taken": detail.format(successor["id"])}
+
+
+def test_child_with_the_key_can_be_repaired_while_its_run_waits(conn):
+    run(conn)
+    wait(conn, claim_one(conn, "sync"), {**CHILD, "lock_key": LOCK_KEY})
+    child = claim_one(conn)
+    step = {"name": "jobrunner.needs_repair", "value": Jsonb(True)}
+    call(conn, "save_step", job_id=child["id"], lease_no=child["lease_no"], **step)
+    fail(conn, child, retryable=False)
+    assert resolve(conn) == 0
+    call(conn, "replay_job", job_id=child["id"])
+    finish(conn, claim_one(conn))
+    finish(conn, resume(conn, kind="sync")[0])
+    assert fire(conn) == 1
+
+
+def test_child_with_the_key_is_replayed_with_its_run(conn):
+    run_id = run(conn)
+    wait(conn, claim_one(conn, "sync"), {**CHILD, "lock_key": LOCK_KEY})
+    child = claim_one(conn)
+    fail(conn, child, retryable=False)
+    fail(conn, resume(conn, kind="sync")[0], retryable=False)
+    call(conn, "replay_job", job_id=run_id)
+    assert value(conn, "select status from mdm.aa_job where id = %s", child["id"]) == "pending"
+    assert value(conn, "select replayed_job_id from mdm.aa_job_schedule where name = 'sync'") == run_id
+
+
+def test_child_does_not_become_a_run_by_continuing(conn):
+    run(conn)
+    open_wait(conn, claim_one(conn, "sync"), SIGNAL, {"job_kind": "sync", "lock_key": LOCK_KEY}, until="first")
+    continue_job(conn, claim_one(conn, "sync"), available_at="2100-01-01Z")
+    send(conn, "go")
+    resolve(conn)
+    finish(conn, claim_one(conn, "sync"))
+    assert fire(conn) == 1
+
+
+def test_workflow_of_another_kind_that_shares_the_key_does_not_stop_the_schedule(conn):
+    enqueue(conn, "reindex", lock_key=LOCK_KEY)
+    continue_job(conn, claim_one(conn))
+    wait(conn, claim_one(conn), SIGNAL)
+    assert fire(conn) == 1
+    finish(conn, claim_one(conn, "sync"))
