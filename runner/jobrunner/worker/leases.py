@@ -56,6 +56,7 @@ class Lease:
     finish: Finish = Finish.NONE
     is_lost: bool = False  # the heartbeat has found that it is no longer running under this lease
     rejection_logged: bool = False
+    is_refused_alone: bool = False  # its outcome was refused, but another job could be finished since
     progress: str | None = None  # the latest that the handler reported, as JSON
     saved_progress: str | None = None
 

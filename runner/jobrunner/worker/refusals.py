@@ -32,13 +32,18 @@ class Refusals:
             return list(self._leases.values())
 
     def add(self, *leases: Lease) -> None:
+        """Note refused outcomes, except the retries of those that are known not to affect other jobs."""
         with self._lock:
-            self._latest_at = monotonic()
-            self._leases.update((lease.row.id, lease) for lease in leases)
+            for lease in leases:
+                if not lease.is_refused_alone:
+                    self._latest_at = monotonic()
+                    self._leases[lease.row.id] = lease
             while len(self._leases) > MAX_JOBS:
                 del self._leases[next(iter(self._leases))]
 
     def clear(self) -> None:
         if self._leases:
             with self._lock:
+                for lease in self._leases.values():
+                    lease.is_refused_alone = True
                 self._leases.clear()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from factories.jobs import KIND, enqueue, enqueue_many, make_kind, status, statuses
+from factories.jobs import KIND, enqueue, enqueue_many, make_kind, make_tenant, status, statuses
 from jobrunner.worker.claim import completion_check
 from runnerkit import eventually, said, serving
 
@@ -66,7 +66,10 @@ def test_several_refused_jobs_do_not_stop_the_others(dsn, admin, lines):
         good = enqueue(admin, KIND)
         eventually(lambda: status(admin, good) == "done")
         assert not said(lines, "claims_stopped")
-        eventually(lambda: served.pool._completer._retries and served.pool.ready)
+        eventually(lambda: served.tally.done == 1 and served.pool.ready)
+        retries = [(report, report.due_at) for report in served.pool._completer._retries.values()]
+        eventually(lambda: all(report.due_at > due_at for report, due_at in retries))
+        assert served.pool.ready
 
 
 def test_backlog_of_a_refused_kind_does_not_stop_another(dsn, admin):
@@ -75,4 +78,19 @@ def test_backlog_of_a_refused_kind_does_not_stop_another(dsn, admin):
     admin.execute(REFUSE.format(RAISE, f"new.payload ->> 'job_kind' = '{KIND}'"))
     good = enqueue(admin, "other")
     with serving(dsn, dict.fromkeys([KIND, "other"], lambda job, ctx: None), concurrency=4):
+        eventually(lambda: status(admin, good) == "done")
+
+
+def test_backlogs_of_refused_tenants_do_not_stop_another(dsn, admin, lines):
+    for _ in range(2):
+        backlog = [KIND, make_tenant(admin), 2 * completion_check.CLAIM_SIZE]
+        admin.execute("select mdm.enqueue_job(%s, p_tenant_id => %s) from generate_series(1, %s)", backlog)
+    good = enqueue(admin, KIND, tenant_id=make_tenant(admin))
+    admin.execute(REFUSE.format(RAISE, f"new.object_id <> '{good}'"))
+
+    def handler(job, ctx):
+        if job.id > good - 4 * completion_check.CLAIM_SIZE + 2:  # do not outrun the first three refusals
+            eventually(lambda: len(said(lines, "end_refused")) >= 3)
+
+    with serving(dsn, {KIND: handler}, concurrency=4):
         eventually(lambda: status(admin, good) == "done")

@@ -7,17 +7,20 @@ next claim is preceded by a dry run: it claims jobs, finishes a sample without c
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from random import sample
 from time import monotonic
 from typing import Any, Final
+from uuid import UUID
 
 import psycopg
 
 from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
-from jobrunner.db.call import first_line, read, send
+from jobrunner.db.call import Call, first_line, read, send
 from jobrunner.db.libpq import run_script
-from jobrunner.db.queries.worker import claim_job, finish_jobs
+from jobrunner.db.queries.process import find_pending_groups
+from jobrunner.db.queries.worker import Claimed, claim_job, finish_jobs
 from jobrunner.db.session import Session
 from jobrunner.db.session_state import lock_limit
 from jobrunner.job import ClaimedRow
@@ -29,6 +32,9 @@ from jobrunner.worker.refusals import SEVERAL, Refusals
 REPEAT_SECONDS: Final = 2.0  # after a dry run that has failed
 CLAIM_SIZE: Final = 50
 SAMPLE_SIZE: Final = 4
+MAX_FAILURES: Final = 3 * SAMPLE_SIZE  # in one dry run; each may have waited for a lock
+SEARCHED_IDS: Final = 100_000
+MAX_GROUPS: Final = 20
 LOCK_SECONDS: Final = 0.1
 REMEDY: Final = "correct the cause of this error; the runner then resumes by itself"
 
@@ -64,19 +70,40 @@ class CompletionCheck:
         self._repeat_at = monotonic() + REPEAT_SECONDS if self.stops_claims else 0.0
 
     def _dry_run(self, refused: Sequence[ClaimedRow]) -> psycopg.Error | None:
-        """Return an error if jobs are due, and none of the sample could be finished. Other kinds are tried first."""
-        config = self._config
-        refused_kinds = {row.job_kind for row in refused}
+        """Return an error if jobs are due, and none of the sample could be finished."""
+        failed: list[ClaimedRow] = []
         error = None
-        for kinds in filter(None, [sorted(set(config.kinds) - refused_kinds), sorted(refused_kinds)]):
-            claim = claim_job(worker_id=config.runner_id, kinds=kinds, tenant_ids=config.tenant_ids, limit=CLAIM_SIZE)
+        for claim in self._plan_claims(refused, failed):
             with self._session.rolled_back() as connection:
                 for row in _sample(read(send(connection, claim), claim), refused):
                     error = _try_to_finish(connection, row)
                     if error is None:
                         self._refusals.clear()
                         return None
+                    failed.append(row)
+            if len(failed) >= MAX_FAILURES:
+                break
         return error
+
+    def _plan_claims(self, refused: Sequence[ClaimedRow], failed: Sequence[ClaimedRow]) -> Iterator[Call[Claimed]]:
+        """Try other kinds first, then the refused ones, and then look behind the jobs that have `failed` meanwhile."""
+        config = self._config
+        claim = partial(claim_job, worker_id=config.runner_id)
+        refused_kinds = {row.job_kind for row in refused}
+        for kinds in filter(None, [sorted(set(config.kinds) - refused_kinds), sorted(refused_kinds)]):
+            yield claim(kinds=kinds, tenant_ids=config.tenant_ids, limit=CLAIM_SIZE)
+        for kind, tenant in self._groups_behind(failed) if failed else ():
+            yield claim(kinds=[kind], tenant_ids=[UUID(tenant)] if tenant else None, limit=1)
+
+    def _groups_behind(self, failed: Sequence[ClaimedRow]) -> list[tuple[str, str | None]]:
+        """Choose other pairs of kind and tenant. One tenant's backlog can fill every ordinary claim."""
+        first_id = min(row.id for row in failed)
+        pending = self._session.run(find_pending_groups(self._config.kinds, range(first_id, first_id + SEARCHED_IDS)))
+        others = list(set(pending) - {(row.job_kind, row.tenant_id) for row in failed})
+        if self._config.tenant_ids is not None:
+            served = set(map(str, self._config.tenant_ids))
+            others = [(kind, tenant) for kind, tenant in others if tenant in served]
+        return sample(others, min(len(others), MAX_GROUPS))
 
 
 def _sample(rows: Sequence[ClaimedRow], refused: Sequence[ClaimedRow]) -> list[ClaimedRow]:
