@@ -91,6 +91,9 @@ def suggests_refused_login(error: BaseException) -> bool:
         return is_login_refused(error)
     if library not in ("psycopg2", "asyncpg", "pg8000"):
         return False
+    if library == "pg8000" and isinstance(error.__cause__, OSError):
+        # After a refusal, pg8000 writes to the socket. If the server has closed it by then, that error is raised.
+        error = error.__cause__.__context__ or error
     sqlstate = server_error(error).sqlstate
     if sqlstate and sqlstate not in AMBIGUOUS_REFUSALS:
         return sqlstate.startswith("28")

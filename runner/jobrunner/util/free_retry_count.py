@@ -30,3 +30,8 @@ class FreeRetry(Enum):
         """Return the reason for releasing a job with this `last_error`, or None if it has no free retry left."""
         earlier = self.times_used(last_error)
         return f"{self.value}_{earlier + 1}: {text}" if earlier < MAX_IN_A_ROW else None
+
+
+def free_retries_used(last_error: str | None) -> int:
+    """Return how many a job with this `last_error` has had in a row, for whichever cause."""
+    return max(cause.times_used(last_error) for cause in FreeRetry)

@@ -17,7 +17,13 @@ import psycopg
 from jobrunner.client.dropped_role import proves_dropped_role, suggests_dropped_role
 from jobrunner.db.call import first_line, read, send
 from jobrunner.db.connect import Target, connect
-from jobrunner.db.connect_failures import DsnError, RoleDropped, is_login_refused, suggests_refused_login
+from jobrunner.db.connect_failures import (
+    DsnError,
+    RoleDropped,
+    is_login_refused,
+    is_server_full,
+    suggests_refused_login,
+)
 from jobrunner.db.queries.process import find_missing_roles
 from jobrunner.db.reconnect import OutageTracker
 from jobrunner.execution.free_retries import DROPPED_ROLE
@@ -87,6 +93,8 @@ class LoginCheck:
                 call = find_missing_roles(earlier)
                 missing = read(send(connection, call), call) if earlier else []
         except psycopg.Error as error:
+            if is_server_full(error):  # this can last while jobs run, and says nothing against the login
+                return None
             if is_login_refused(error) or isinstance(error, DsnError):
                 self._outages.failed(error)
                 self._on_refused()

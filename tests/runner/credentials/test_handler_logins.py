@@ -14,6 +14,7 @@ from psycopg.conninfo import conninfo_to_dict
 from factories.jobs import enqueue, job
 from jobrunner import Jobs, PermanentError
 from jobrunner.db.connect import Target
+from jobrunner.db.connect_failures import RoleDropped
 from jobrunner.db.reconnect import OutageTracker
 from jobrunner.worker import login_check
 from jobrunner.worker.login_check import LoginCheck, find_symptom
@@ -47,6 +48,18 @@ def test_refusal_is_recognized_with_every_driver(login):
         assert find_symptom(error_of(call))
     assert not find_symptom(error_of(lambda: psycopg.connect(login.dsn, port=1)))
     assert not find_symptom(OSError("SMTP authentication failed"))
+
+
+def test_refusal_is_recognized_if_pg8000_then_fails_to_close(login):
+    class Late(pg8000.dbapi.Connection):
+        def close(self):
+            self._sock.read()  # until the server has closed its end
+            super().close()
+
+    where = conninfo_to_dict(login.dsn)
+    error = error_of(lambda: Late(login.user, password="wrong", unix_sock=f"{where['host']}/.s.PGSQL.{where['port']}"))
+    assert isinstance(error, pg8000.dbapi.InterfaceError)
+    assert find_symptom(error)
 
 
 @pytest.mark.parametrize("way", ["plain", "async", "retry_on", "bulk"])
@@ -109,3 +122,27 @@ def test_logins_are_a_second_apart_and_a_new_error_gets_a_new_one(login, monkeyp
     own = error_of(lambda: psycopg.connect(dsn))
     assert all(check.explain(own, started_at=0) for _ in range(50))
     assert logins == [0, 1]
+
+
+def test_full_server_does_not_excuse_a_jobs_own_error(admin, login):
+    admin.execute(f"alter role {login.user} connection limit 0")
+    check = LoginCheck(Target(login.dsn), OutageTracker(), lambda: None)
+    assert check.explain(error_of(lambda: admin.execute("select from misspelled")), started_at=0) is None
+
+
+@pytest.mark.parametrize("fails_whole_call", [False, True])
+def test_new_job_in_a_bulk_call_does_not_renew_the_free_retries_of_another(admin, login, fails_whole_call):
+    jobs = Jobs()
+
+    @jobs.bulk(make_dataclass("Item", [("is_bad", bool)]), name="connects")
+    def bulk(items):
+        if fails_whole_call and any(item.is_bad for item in items):
+            raise RoleDropped
+        return [RoleDropped() if item.is_bad else None for item in items]
+
+    new, old = (enqueue(admin, "connects", {"is_bad": is_bad}) for is_bad in (False, True))
+    admin.execute("update mdm.aa_job set last_error = 'released: LoginLost_20: refused' where id = %s", [old])
+    with serving(login.dsn, jobs, listen=None, concurrency=2):
+        eventually(lambda: "LoginLost_20" not in job(admin, old)["last_error"])
+        assert job(admin, old)["status"] == "dlq"
+        assert ending(admin, new) == "done"

@@ -83,7 +83,11 @@ class BulkJobContext(JobContext):
         alive = [job for job in self._jobs if not job.cancelled_at]
         transaction = self._take_back_connection()
         result = BulkResult(
-            own=[(job, self.release_if_not_at_fault(failures[job.row.id])) for job in alive if job.row.id in failures],
+            own=[
+                (job, self.release_if_not_at_fault(failures[job.row.id], job))
+                for job in alive
+                if job.row.id in failures
+            ],
             others={job: call.success(job.row.id) for job in alive if job.row.id not in failures},
             may_split=transaction is not Transaction.ENDED,
         )
