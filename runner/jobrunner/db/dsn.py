@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
@@ -150,6 +151,9 @@ def _lent_tls(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> dict[str, An
     # A pooler on the same host often has no TLS, which is no reason to do without it for the server.
     if lent.get("sslmode") in ("disable", "allow", "prefer") or own.get("sslrootcert") == "system":
         lent.pop("sslmode", None)
+    inherited_mode = os.environ.get("PGSSLMODE")
+    if inherited_mode == "verify-full" or (inherited_mode == "verify-ca" and lent.get("sslmode") == "require"):
+        lent.pop("sslmode", None)  # it would override a stricter mode
     return lent
 
 

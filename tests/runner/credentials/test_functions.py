@@ -185,6 +185,16 @@ def test_listen_dsn_borrows_the_tls_settings_that_it_lacks(theirs, own, lent):
 
 
 @pytest.mark.parametrize(
+    ("inherited", "theirs", "lent"),
+    [("verify-full", "verify-ca", None), ("verify-ca", "require", None), ("verify-ca", "verify-full", "verify-full")],
+)
+def test_listen_dsn_borrows_no_weaker_mode_than_the_environment_has(monkeypatch, inherited, theirs, lent):
+    monkeypatch.setenv("PGSSLMODE", inherited)
+    function = DsnFunction(lambda: f"host=pool password=token sslmode={theirs}", "f")
+    assert conninfo_to_dict(current_dsn(with_login_of(function, "host=direct"))).get("sslmode") == lent
+
+
+@pytest.mark.parametrize(
     ("reason", "is_password", "remedy"),
     [
         ('password authentication failed for user "app"', True, "check the password"),
