@@ -15,6 +15,7 @@ from jobrunner.db.connect import Target
 from jobrunner.deploy.api import dsn_of
 from rotation import ending
 from runnerkit import eventually, said, serving
+from servers.pgbouncer import pgbouncer, through
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("assumes_role", [False, True], ids=["plain", "set role"])]
 
@@ -136,6 +137,25 @@ def test_runner_waits_until_the_function_has_a_new_role(admin, login, assumes_ro
         login.replace_role()
         assert ending(admin, job_id) == "done"
         eventually(lambda: served.pool.ready)
+    assert served.error is None
+
+
+def test_runner_leaves_a_dropped_role_that_a_pooler_still_accepts(admin, guarded_server, login, assumes_role, lines):
+    dsns, passwords = [], {}
+    for _ in range(2):
+        login.replace_role(assumes_role=assumes_role)
+        dsns.append(login.dsn)
+        passwords[login.user] = login.password
+    with pgbouncer(guarded_server[1], passwords=passwords) as port:
+        target = Target(dsn_of(lambda: through(dsns[0], port)), pooler=True)
+        with serving("", {"connects": lambda job, ctx: None}, target=target, listen=None) as served:
+            assert ending(admin, enqueue(admin, "connects")) == "done"
+            admin.execute(f"drop role {next(iter(passwords))}")
+            job_id = enqueue(admin, "connects")
+            eventually(lambda: said(lines, "database_lost") and not served.pool.ready)
+            del dsns[0]
+            assert ending(admin, job_id) == "done"
+            eventually(lambda: served.pool.ready)
     assert served.error is None
 
 

@@ -53,14 +53,15 @@ def pgbouncer(
     mode: str = "transaction",
     connect_query: str = "",
     settings: str = "",
+    passwords: dict[str, str] | None = None,
 ) -> Iterator[int]:
     """Run it with so many connections to each database; gives its port. It refuses root, as the server does."""
     path = program()
     port = free_port()
     with tempfile.TemporaryDirectory(prefix="pgb-") as name:
         directory = Path(name)
-        logins = [server.superuser, *(f"test_{role}" for role in ROLES)]
-        (directory / "users").write_text("".join(f'"{login}" ""\n' for login in logins))
+        logins = dict.fromkeys([server.superuser, *(f"test_{role}" for role in ROLES)], "") | (passwords or {})
+        (directory / "users").write_text("".join(f'"{login}" "{password}"\n' for login, password in logins.items()))
         (directory / "ini").write_text(
             CONFIG.format(
                 socket_dir=server.socket_dir,
