@@ -124,7 +124,7 @@ def send(app: Any, connections: Connections, entry: Entry, job: Job, ctx: Contex
 def _scheduled_time(job: Job) -> datetime:
     """A retry moves `available_at`, but the key of a scheduled job ends in its time."""
     if job.attempts == 1 and job.last_error is not None and not job.last_error.startswith("released: "):
-        return job.available_at  # whoever has replayed it wants the task to run now
+        return job.available_at  # a replay asks for the task to run now
     name, _, time = (job.idempotency_key or "").rpartition("@")
     if name and time.endswith("Z"):
         with suppress(ValueError):

@@ -11,7 +11,7 @@ from jobrunner.worker.leases import Lease
 
 SEVERAL: Final = 3
 MAX_JOBS: Final = 1000
-# After this long, real jobs are tried again. Otherwise bad jobs at the head of the queue could block it for good.
+# After this long, real jobs are tried again. Otherwise bad jobs at the head of the queue could block it forever.
 MEMORY_SECONDS: Final = 300.0
 
 

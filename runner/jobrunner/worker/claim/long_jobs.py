@@ -18,7 +18,7 @@ CHECK_SECONDS: Final = 0.25
 # The pause after a trial that has found no job. It starts short, because that trial may only have met a lock.
 FIRST_TRIAL_PAUSE_SECONDS: Final = 0.5
 LONGEST_TRIAL_PAUSE_SECONDS: Final = 4.5
-# The pause after one that has found a job. If that answer gets outdated, a job only gives way in vain, and resumes.
+# The pause after one that has found a job. If that answer gets outdated, a job only gives way needlessly, and resumes.
 FOUND_TRIAL_PAUSE_SECONDS: Final = 60.0
 
 
