@@ -31,7 +31,9 @@ def serve(login, handlers, **options):
 @pytest.fixture
 def engine(login):
     driver = import_module("psycopg2") if sqlalchemy.__version__.startswith("1.") else psycopg
-    made = sqlalchemy.create_engine(f"postgresql+{driver.__name__}://", creator=lambda: driver.connect(login.current_dsn()))
+    made = sqlalchemy.create_engine(
+        f"postgresql+{driver.__name__}://", creator=lambda: driver.connect(login.current_dsn())
+    )
     yield made
     made.dispose()
 
