@@ -1,5 +1,6 @@
 -- Locking, replaying and cancelling jobs for an administrator.
 
+-- Locks and returns a job. Raises MJ002 if it does not exist, and MJ004 unless its status is in p_states.
 -- Locks a job for an administrator's action, which p_act and p_hint describe in the error for a wrong status.
 create or replace function mdm._lock_for_admin(p_job_id bigint, p_states mdm.job_status[], p_act text, p_hint text)
 returns mdm.aa_job
@@ -32,9 +33,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_for_admin(bigint, mdm.job_status[], text, text) is
-  'Locks and returns a job. Raises MJ002 if it does not exist, and MJ004 unless its status is in p_states. Private.';
-
+-- Locks the latest job of a workflow, and returns its ID, or p_job_id if that job is gone.
 -- The job may continue while this waits for its lock. A job stands for its successor only once it is done.
 create or replace function mdm._lock_latest_job(p_job_id bigint)
 returns bigint
@@ -56,9 +55,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_latest_job(bigint) is
-  'Locks the latest job of a workflow, and returns its ID, or p_job_id if that job is gone. Private.';
-
+-- Makes a locked job pending again with its attempts reset, and audits job_replay.
 -- Makes a locked dead or cancelled job pending again. The caller has checked _is_replayable.
 create or replace function mdm._replay_locked(p_job mdm.aa_job, p_reason text, p_actor_principal_id uuid)
 returns void
@@ -101,9 +98,7 @@ begin
 end
 $$;
 
-comment on function mdm._replay_locked(mdm.aa_job, text, uuid) is
-  'Makes a locked job pending again with its attempts reset, and audits job_replay. Private.';
-
+-- Cancels locked jobs and their descendants, audits job_stop for each and notifies their runners.
 -- Every cancellation by an administrator or an application ends here. The status of the jobs becomes failed.
 create or replace function mdm._stop_locked(p_job_ids bigint[], p_reason text, p_actor_principal_id uuid)
 returns void
@@ -174,6 +169,3 @@ begin
   perform mdm._react_to_cancel(v_unfinished_ids, c_actor);
 end
 $$;
-
-comment on function mdm._stop_locked(bigint[], text, uuid) is
-  'Cancels locked jobs and their descendants, audits job_stop for each and notifies their runners. Private.';

@@ -2,6 +2,7 @@
 -- delays of throttled jobs outlast their cool-downs, so they end even if none is in force. Writes aa_job_cool_down,
 -- aa_job_wake_up, and what _end_throttling_delays writes.
 
+-- Whether the arguments of end_cool_down, and the tenants of its login, select a scope.
 create or replace function mdm._is_selected_scope(
   p_per_tenant boolean,
   p_tenant_id uuid,
@@ -21,9 +22,7 @@ as $$
     end;
 $$;
 
-comment on function mdm._is_selected_scope(boolean, uuid, boolean, uuid, uuid[]) is
-  'Whether the arguments of end_cool_down, and the tenants of its login, select a scope. Private.';
-
+-- Whether the arguments of _end_cool_downs select a scope with this lock key (NULL = none).
 -- p_per_tenant names a single scope, which leaves out the lock keys within it. Inlined, like the one above.
 create or replace function mdm._is_selected_key(p_lock_key text, p_wanted_per_tenant boolean, p_wanted_lock_key text)
 returns boolean
@@ -35,9 +34,7 @@ as $$
     or p_lock_key is not distinct from p_wanted_lock_key;
 $$;
 
-comment on function mdm._is_selected_key(text, boolean, text) is
-  'Whether the arguments of _end_cool_downs select a scope with this lock key (NULL = none). Private.';
-
+-- Does the work of end_cool_down, and with p_lock_key that of end_lock_key_cool_down.
 create or replace function mdm._end_cool_downs(
   p_name text,
   p_tenant_id uuid,
@@ -124,6 +121,3 @@ begin
   return v_count;
 end
 $$;
-
-comment on function mdm._end_cool_downs(text, uuid, boolean, text, uuid) is
-  'Does the work of end_cool_down, and with p_lock_key that of end_lock_key_cool_down. Private.';

@@ -1,6 +1,7 @@
 -- Choosing and locking the dead jobs that replay_jobs and discard_jobs act on. They go in the order of id, and skip
 -- locked rows, so that two administrators do not wait for each other.
 
+-- Parses a filter for dead jobs. Raises MJ005 if it is invalid, and MJ006 if it is empty.
 create or replace function mdm._parse_dead_filter(p_filter jsonb)
 returns jsonb
 language plpgsql
@@ -11,9 +12,7 @@ begin
 end
 $$;
 
-comment on function mdm._parse_dead_filter(jsonb) is
-  'Parses a filter for dead jobs. Raises MJ005 if it is invalid, and MJ006 if it is empty. Private.';
-
+-- Locks up to p_limit dead jobs that match a filter.
 create or replace function mdm._lock_for_discard(p_filter jsonb, p_limit int)
 returns bigint[]
 language plpgsql
@@ -36,8 +35,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_for_discard(jsonb, int) is 'Locks up to p_limit dead jobs that match a filter. Private.';
-
+-- Locks a dead job and its schedule (NULL = none). Returns false if either is locked, or the job is no longer dead.
 -- The schedule comes first, as in _lock_schedule_of_run.
 create or replace function mdm._try_lock_dead_job(p_job_id bigint, p_schedule_id bigint)
 returns boolean
@@ -55,10 +53,8 @@ begin
 end
 $$;
 
-comment on function mdm._try_lock_dead_job(bigint, bigint) is
-  'Locks a dead job and its schedule (NULL = none). Returns false if either is locked, or the job is no longer dead. '
-  'Private.';
-
+-- Locks up to p_limit dead jobs that match a filter and can be replayed together, and their schedules. Also returns
+-- jobs that match but are refused, as far as p_limit leaves room.
 -- Jobs that cannot be replayed stay dead. If they used up the limit, no repetition of the call would reach the others.
 -- Choosing one run of a schedule can rule out its other runs, so the jobs are decided one by one, and before any is
 -- replayed: a dry run then gives the same answer.
@@ -116,7 +112,3 @@ begin
   o_refused_ids := o_refused_ids[:p_limit - cardinality(o_chosen_ids)];
 end
 $$;
-
-comment on function mdm._lock_for_replay(jsonb, int) is
-  'Locks up to p_limit dead jobs that match a filter and can be replayed together, and their schedules. Also returns '
-  'jobs that match but are refused, as far as p_limit leaves room. Private.';

@@ -1,5 +1,6 @@
 -- Merging the declaration of a kind or shared limit in application code with its stored settings and schedule.
 
+-- Returns the members of p_new that are missing or different in p_old.
 -- Compares two JSON objects by their top-level keys.
 create or replace function mdm._changed_keys(p_new jsonb, p_old jsonb)
 returns jsonb
@@ -15,9 +16,7 @@ begin
 end
 $$;
 
-comment on function mdm._changed_keys(jsonb, jsonb) is
-  'Returns the members of p_new that are missing or different in p_old. Private.';
-
+-- Returns the row that a kind or shared limit would have after some changes.
 -- Going through the row's type makes equal values compare equal, such as "60 seconds" and "00:01:00".
 create or replace function mdm._settings_with(p_name text, p_changes jsonb)
 returns jsonb
@@ -32,9 +31,7 @@ begin
 end
 $$;
 
-comment on function mdm._settings_with(text, jsonb) is
-  'Returns the row that a kind or shared limit would have after some changes. Private.';
-
+-- Applies the declared settings for _merge_declaration, and returns the outcomes.
 -- Applies the settings that differ between two declarations of a locked kind or shared limit.
 create or replace function mdm._declare_settings(p_name text, p_old jsonb, p_new jsonb, p_actor_principal_id uuid)
 returns table (outcome text, setting text, value text)
@@ -74,9 +71,7 @@ begin
 end
 $$;
 
-comment on function mdm._declare_settings(text, jsonb, jsonb, uuid) is
-  'Applies the declared settings for _merge_declaration, and returns the outcomes. Private.';
-
+-- Applies the declared schedule for _merge_declaration, and returns the outcomes.
 -- Applies the difference between two declarations of the schedule that is named after a kind.
 create or replace function mdm._declare_schedule(
   p_job_kind text,
@@ -137,9 +132,7 @@ exception
 end
 $$;
 
-comment on function mdm._declare_schedule(text, jsonb, jsonb, boolean, uuid) is
-  'Applies the declared schedule for _merge_declaration, and returns the outcomes. Private.';
-
+-- Applies what differs from the previous declaration, stores the new one, and returns the outcomes.
 -- The caller has locked the kind or shared limit.
 create or replace function mdm._merge_declaration(
   p_name text,
@@ -185,6 +178,3 @@ begin
   where jsonb_build_array(d.settings, d.schedule) <> c_declaration;
 end
 $$;
-
-comment on function mdm._merge_declaration(text, jsonb, jsonb, text, uuid) is
-  'Applies what differs from the previous declaration, stores the new one, and returns the outcomes. Private.';

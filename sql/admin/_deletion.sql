@@ -1,5 +1,6 @@
 -- Deleting jobs, and cleaning up the work that they leave unfinished.
 
+-- Calls the cleanup function of each kind for these unfinished jobs. Raises 55P03 if a row that it needs is locked.
 -- When an unfinished job is deleted or replayed, whatever it was working on must not stay in progress, because nothing
 -- would finish it. Only the kind knows what that is, so this calls its cleanup_function.
 create or replace function mdm._run_cleanup_hooks(p_job_ids bigint[])
@@ -30,10 +31,7 @@ begin
 end
 $$;
 
-comment on function mdm._run_cleanup_hooks(bigint[]) is
-  'Calls the cleanup function of each kind for these unfinished jobs. Raises 55P03 if a row that it needs is locked. '
-  'Private.';
-
+-- Deletes jobs with their steps and waits, after calling the cleanup functions of their kinds.
 -- Deletes locked jobs and everything that belongs to them. The caller writes the audit.
 create or replace function mdm._erase_jobs(p_job_ids bigint[])
 returns void
@@ -59,9 +57,7 @@ begin
 end
 $$;
 
-comment on function mdm._erase_jobs(bigint[]) is
-  'Deletes jobs with their steps and waits, after calling the cleanup functions of their kinds. Private.';
-
+-- Cancels the dead jobs that these deleted jobs of kinds with strict_order had superseded.
 -- A dead job stops blocking its lock key once a newer job has its idempotency key, and later jobs run. Without that
 -- newer job it would block the key again, and a replay would be out of order.
 create or replace function mdm._cancel_former_blockers(p_deleted mdm.aa_job[], p_actor_principal_id uuid)
@@ -84,9 +80,7 @@ begin
 end
 $$;
 
-comment on function mdm._cancel_former_blockers(mdm.aa_job[], uuid) is
-  'Cancels the dead jobs that these deleted jobs of kinds with strict_order had superseded. Private.';
-
+-- Deletes locked jobs, and audits a snapshot of each one that was not done.
 -- Deletes locked jobs. Each one that was not done leaves a snapshot in the audit log, redacted as its kind requires.
 create or replace function mdm._delete_jobs(p_job_ids bigint[], p_reason text, p_actor_principal_id uuid)
 returns void
@@ -130,6 +124,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._delete_jobs(bigint[], text, uuid) is
-  'Deletes locked jobs, and audits a snapshot of each one that was not done. Private.';

@@ -1,5 +1,6 @@
 -- Selecting jobs by a JSON filter, for the bulk actions here and the listings in queries/.
 
+-- Validates a filter, and resolves its tenant name and times. Raises MJ005 if it is invalid.
 -- Checks that a filter has only the keys in p_keys and valid values, and replaces a tenant name with its id.
 create or replace function mdm._parse_filter(p_filter jsonb, p_keys text[])
 returns jsonb
@@ -41,9 +42,7 @@ exception
 end
 $$;
 
-comment on function mdm._parse_filter(jsonb, text[]) is
-  'Validates a filter, and resolves its tenant name and times. Raises MJ005 if it is invalid. Private.';
-
+-- Like _parse_filter, but raises MJ006 for an empty filter without {"all": true}.
 -- Parses the filter of a function that changes many jobs. To select all jobs, the filter must say so.
 create or replace function mdm._parse_bulk_filter(p_filter jsonb, p_keys text[])
 returns jsonb
@@ -63,9 +62,7 @@ begin
 end
 $$;
 
-comment on function mdm._parse_bulk_filter(jsonb, text[]) is
-  'Like _parse_filter, but raises MJ006 for an empty filter without {"all": true}. Private.';
-
+-- Returns whether a job matches a filter.
 -- Applies a filter from _parse_filter. It is plain SQL, so that the planner inlines it.
 create or replace function mdm._matches_filter(p_job mdm.aa_job, p_filter jsonb)
 returns boolean
@@ -90,9 +87,8 @@ as $$
       or mdm._error_fingerprint((p_job).last_error) = mdm._error_fingerprint(p_filter ->> 'similar_error'));
 $$;
 
-comment on function mdm._matches_filter(mdm.aa_job, jsonb) is
-  'Returns whether a job matches a filter. Private.';
-
+-- Returns up to p_rows ids of jobs with a status (NULL for any), in the order of list_jobs, after the key p_before.
+-- p_tenant_id applies to pending jobs only.
 -- Reads a page of job ids in listing order: pending jobs in claim order, running jobs oldest first, and finished jobs
 -- latest first. Without a status the newest job comes first. Each kind is read from its index in that order, so a page
 -- costs the same in a table of any size.
@@ -216,7 +212,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._page_job_ids(mdm.job_status, text, uuid, jsonb, int) is
-  'Returns up to p_rows ids of jobs with a status (NULL for any), in the order of list_jobs, after the key p_before. '
-  'p_tenant_id applies to pending jobs only. Private.';

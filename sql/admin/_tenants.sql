@@ -1,5 +1,6 @@
 -- Acting on a whole tenant.
 
+-- Raises MJ007 if the login is bound to other tenants.
 create or replace function mdm._refuse_other_tenant(p_tenant_id uuid)
 returns void
 language plpgsql
@@ -12,8 +13,7 @@ begin
 end
 $$;
 
-comment on function mdm._refuse_other_tenant(uuid) is 'Raises MJ007 if the login is bound to other tenants. Private.';
-
+-- How often a purge starts again after a deadlock.
 -- A purge locks jobs in the order of id. But a transaction that holds one job can then wait for an older one, when it
 -- enqueues with that job's idempotency key, as a workflow does for its children. No order rules that deadlock out, so
 -- the purge releases its jobs and starts again.
@@ -26,8 +26,7 @@ as $$
   select 3;
 $$;
 
-comment on function mdm._most_purge_deadlocks() is 'How often a purge starts again after a deadlock. Private.';
-
+-- Locks and returns the jobs of a tenant that follow p_after_id, in the order of id.
 -- Every job meets the last condition. It lets the planner combine three partial indexes instead of reading the table.
 create or replace function mdm._lock_tenant_jobs(p_tenant_id uuid, p_after_id bigint)
 returns table (id bigint, status mdm.job_status)
@@ -46,9 +45,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_tenant_jobs(uuid, bigint) is
-  'Locks and returns the jobs of a tenant that follow p_after_id, in the order of id. Private.';
-
+-- Locks all jobs of a tenant in the order of id, cancels the running ones, and counts them all.
 -- A job that ends while this waits for its lock may leave a successor or children, so it goes on with the newer jobs
 -- until there are none. Only a producer that never pauses uses up the rounds. Pending jobs need no more than their
 -- lock: cancelling each before the purge would only keep the locks for longer.
@@ -72,6 +69,3 @@ begin
   return v_locked;
 end
 $$;
-
-comment on function mdm._lock_and_stop_tenant(uuid, text) is
-  'Locks all jobs of a tenant in the order of id, cancels the running ones, and counts them all. Private.';

@@ -1,6 +1,7 @@
 -- What cancelling and replaying a job do to its waits and its children. Both call back into _actions.sql for the
 -- children, and so go down level by level. They lock a parent before its children, and those in the order of id.
 
+-- Returns the jobs that cancelling these would cancel too, or NULL.
 create or replace function mdm._unfinished_descendants(p_job_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -26,9 +27,7 @@ begin
 end
 $$;
 
-comment on function mdm._unfinished_descendants(bigint[]) is
-  'Returns the jobs that cancelling these would cancel too, or NULL. Private.';
-
+-- Locks the unfinished jobs that cancelling these locked jobs would cancel too.
 -- finish_jobs and its like lock in the order of id. Going down one branch after the other would deadlock with them, so
 -- all that _cancel_children will reach is locked first, in that order.
 create or replace function mdm._lock_descendants(p_job_ids bigint[])
@@ -45,9 +44,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_descendants(bigint[]) is
-  'Locks the unfinished jobs that cancelling these locked jobs would cancel too. Private.';
-
+-- Ends the open wait of a locked workflow, and cancels its unfinished descendants.
 -- A child with an idempotency key may be shared, so it stays, even if its successor has had to drop that key. So do the
 -- members of a batch.
 create or replace function mdm._cancel_children(p_job_id bigint, p_actor_principal_id uuid)
@@ -88,9 +85,7 @@ begin
 end
 $$;
 
-comment on function mdm._cancel_children(bigint, uuid) is
-  'Ends the open wait of a locked workflow, and cancels its unfinished descendants. Private.';
-
+-- Returns whether a wait was interrupted, or has failed in a way that a replay can repair.
 -- A child without a result is done, and so is never repeated.
 create or replace function mdm._needs_repeat(p_wait mdm.aa_job_wait)
 returns boolean
@@ -102,9 +97,7 @@ as $$
     or p_wait.outcomes @? '$[*].status ? (@ != "done" && @ != "pending" && @ != "no_result")' is true;
 $$;
 
-comment on function mdm._needs_repeat(mdm.aa_job_wait) is
-  'Returns whether a wait was interrupted, or has failed in a way that a replay can repair. Private.';
-
+-- Returns a newer job that has taken over the idempotency key of this job or of its workflow, or NULL.
 -- A workflow answers to the keys of all its jobs, also after it has continued under another kind or key. Retention
 -- keeps the jobs that show this: see _keeps_workflow_key.
 create or replace function mdm._superseding_job(p_job mdm.aa_job)
@@ -140,9 +133,7 @@ begin
 end
 $$;
 
-comment on function mdm._superseding_job(mdm.aa_job) is
-  'Returns a newer job that has taken over the idempotency key of this job or of its workflow, or NULL. Private.';
-
+-- Returns whether a newer job has superseded this one, or it could overlap another run of its schedule.
 -- p_chosen_run_id is as in _overlapping_run.
 create or replace function mdm._refuses_replay(p_job mdm.aa_job, p_chosen_run_id bigint)
 returns boolean
@@ -153,9 +144,7 @@ as $$
   select mdm._superseding_job(p_job) is not null or mdm._overlapping_run(p_job, p_chosen_run_id) is not null;
 $$;
 
-comment on function mdm._refuses_replay(mdm.aa_job, bigint) is
-  'Returns whether a newer job has superseded this one, or it could overlap another run of its schedule. Private.';
-
+-- Returns whether a job is dead or cancelled, and no other job forbids its replay.
 create or replace function mdm._is_replayable(p_job mdm.aa_job)
 returns boolean
 language sql
@@ -165,9 +154,7 @@ as $$
   select p_job.status in ('dlq', 'failed') and not mdm._refuses_replay(p_job, null);
 $$;
 
-comment on function mdm._is_replayable(mdm.aa_job) is
-  'Returns whether a job is dead or cancelled, and no other job forbids its replay. Private.';
-
+-- Returns these jobs, and those that replaying them would replay too.
 create or replace function mdm._replayed_descendants(p_job_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -191,9 +178,8 @@ begin
 end
 $$;
 
-comment on function mdm._replayed_descendants(bigint[]) is
-  'Returns these jobs, and those that replaying them would replay too. Private.';
-
+-- Has a locked job that is being replayed wait again for what has failed, and replays those children. A callback counts
+-- its batch again.
 -- Children that cannot be replayed lose their item, and open_waits enqueues them anew.
 create or replace function mdm._repeat_last_wait(p_job_id bigint, p_reason text, p_actor_principal_id uuid)
 returns void
@@ -244,7 +230,3 @@ begin
         or (i.status = 'pending' and mdm._needs_repair(i.child_id))));
 end
 $$;
-
-comment on function mdm._repeat_last_wait(bigint, text, uuid) is
-  'Has a locked job that is being replayed wait again for what has failed, and replays those children. A callback '
-  'counts its batch again. Private.';

@@ -1,6 +1,8 @@
 -- The other holders of one of our advisory locks. Any login can take such a lock and keep it, so only logins that may
 -- call p_function, which takes the lock, are counted.
 
+-- Returns the mode and the transaction of each other session that holds the advisory lock (p_class, p_key) and may call
+-- p_function.
 create or replace function mdm._held_locks(p_function regproc, p_class int, p_key int)
 returns table (mode text, virtual_xid text)
 language sql
@@ -17,7 +19,3 @@ as $$
     and l.pid <> pg_backend_pid()
     and has_function_privilege(a.usesysid, p_function, 'execute');
 $$;
-
-comment on function mdm._held_locks(regproc, int, int) is
-  'Returns the mode and the transaction of each other session that holds the advisory lock (p_class, p_key) and may '
-  'call p_function. Private.';

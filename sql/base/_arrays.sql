@@ -1,5 +1,6 @@
 -- Helpers for arrays of job ids.
 
+-- The ids that are not in p_excluded_ids.
 -- By hash, since a batch can have thousands of ids.
 create or replace function mdm._array_except(p_ids bigint[], p_excluded_ids bigint[])
 returns bigint[]
@@ -14,5 +15,3 @@ begin
   return array(select i.id from unnest(p_ids) i (id) where i.id not in (select unnest(p_excluded_ids)));
 end
 $$;
-
-comment on function mdm._array_except(bigint[], bigint[]) is 'The ids that are not in p_excluded_ids. Private.';

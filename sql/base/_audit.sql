@@ -1,5 +1,6 @@
 -- What goes into an audit row: the acting principal, and payloads without their secrets.
 
+-- Returns the principal to record in an audit row.
 -- The actor is the given principal, else the one mapped to the login, else "unknown". It never comes from a session
 -- setting, which anybody could set. LIMIT 1 avoids an error if a platform's own table maps a login to two principals.
 create or replace function mdm._actor(p_actor_principal_id uuid)
@@ -16,9 +17,7 @@ begin
 end
 $$;
 
-comment on function mdm._actor(uuid) is
-  'Returns the principal to record in an audit row. Private.';
-
+-- Returns p_actor_id, or raises MJ007 if row-level security may refuse a new audit row.
 -- PostgreSQL itself refuses a row that no policy admits, but does not say which policy to add. Each insert into the
 -- audit log passes its actor through this inlined function, so that only a call that writes a row is checked. An insert
 -- of many rows does so in a subquery, which runs once.
@@ -34,9 +33,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._audited(uuid) is
-  'Returns p_actor_id, or raises MJ007 if row-level security may refuse a new audit row. Private.';
-
+-- Adds the setting mdm.on_behalf_of, if there is one, to the payload of an audit row.
 -- An application that acts for many people under one login names the person in the setting mdm.on_behalf_of. Any
 -- session can set it, so it is only recorded beside the login and the actor, and never replaces them.
 create or replace function mdm._with_person(p_payload jsonb)
@@ -52,9 +49,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._with_person(jsonb) is
-  'Adds the setting mdm.on_behalf_of, if there is one, to the payload of an audit row. Private.';
-
+-- Returns the login of an audit row, followed by the person for whom it acted, if the row names one.
 create or replace function mdm._audited_login(p_session_role name, p_payload jsonb)
 returns text
 language sql
@@ -63,9 +58,6 @@ parallel safe
 as $$
   select p_session_role::text || coalesce(' on behalf of ' || (p_payload ->> 'on_behalf_of'), '');
 $$;
-
-comment on function mdm._audited_login(name, jsonb) is
-  'Returns the login of an audit row, followed by the person for whom it acted, if the row names one. Private.';
 
 -- Hides the values of the keys in aa_job_kind.redact from views and audit snapshots, at any depth and ignoring case.
 -- The search path is pinned, because views call this with the reader's path, where a custom operator could reveal the

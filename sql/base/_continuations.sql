@@ -1,5 +1,6 @@
 -- A workflow that continues in new jobs keeps the ID of its first job as its address. These functions only read.
 
+-- Returns the job that began the workflow which a job continues, or else that job.
 create or replace function mdm._first_job(p_job_id bigint)
 returns bigint
 language plpgsql
@@ -11,9 +12,7 @@ begin
 end
 $$;
 
-comment on function mdm._first_job(bigint) is
-  'Returns the job that began the workflow which a job continues, or else that job. Private.';
-
+-- Returns the latest job in which the workflow of a job has continued, or else that job. It may have been deleted.
 -- The planner settings are pinned as in _newest_of_key.
 create or replace function mdm._latest_job(p_job_id bigint)
 returns bigint
@@ -35,10 +34,7 @@ begin
 end
 $$;
 
-comment on function mdm._latest_job(bigint) is
-  'Returns the latest job in which the workflow of a job has continued, or else that job. It may have been deleted. '
-  'Private.';
-
+-- Returns the latest job of a workflow if that is pending or running, and otherwise NULL.
 create or replace function mdm._unfinished_job_of(p_first_id bigint)
 returns bigint
 language plpgsql
@@ -54,9 +50,7 @@ begin
 end
 $$;
 
-comment on function mdm._unfinished_job_of(bigint) is
-  'Returns the latest job of a workflow if that is pending or running, and otherwise NULL. Private.';
-
+-- Returns the idempotency key that a successor could not inherit because another workflow held it, or NULL.
 -- A successor that has dropped its key still belongs to a workflow with a key. So it may have several parents, and it
 -- passes the key on.
 create or replace function mdm._dropped_key(p_job_id bigint)
@@ -71,9 +65,7 @@ begin
 end
 $$;
 
-comment on function mdm._dropped_key(bigint) is
-  'Returns the idempotency key that a successor could not inherit because another workflow held it, or NULL. Private.';
-
+-- Returns the lock key that a schedule without overlap gives to its jobs.
 create or replace function mdm._schedule_lock_key(p_name text)
 returns text
 language sql
@@ -83,9 +75,7 @@ as $$
   select 'schedule:' || p_name;
 $$;
 
-comment on function mdm._schedule_lock_key(text) is
-  'Returns the lock key that a schedule without overlap gives to its jobs. Private.';
-
+-- Returns the name in a lock key from _schedule_lock_key, or NULL for any other key.
 -- Inlined.
 create or replace function mdm._schedule_in_key(p_lock_key text)
 returns text
@@ -99,9 +89,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._schedule_in_key(text) is
-  'Returns the name in a lock key from _schedule_lock_key, or NULL for any other key. Private.';
-
+-- Returns the schedule with this tenant and name if it forbids overlap, and otherwise NULL.
 -- Two queries, because no index serves IS NOT DISTINCT FROM.
 create or replace function mdm._schedule_without_overlap(p_tenant_id uuid, p_name text)
 returns mdm.aa_job_schedule
@@ -119,9 +107,7 @@ begin
 end
 $$;
 
-comment on function mdm._schedule_without_overlap(uuid, text) is
-  'Returns the schedule with this tenant and name if it forbids overlap, and otherwise NULL. Private.';
-
+-- Returns the name of the schedule without overlap whose run this job is or continues, or NULL.
 -- The lock key names the schedule. continue_job saves the name in a step for a successor that has another lock key.
 create or replace function mdm._schedule_name_of(p_job mdm.aa_job)
 returns text
@@ -135,9 +121,7 @@ begin
 end
 $$;
 
-comment on function mdm._schedule_name_of(mdm.aa_job) is
-  'Returns the name of the schedule without overlap whose run this job is or continues, or NULL. Private.';
-
+-- Returns the key of a signal that is addressed to a job. Raises MJ005 for an invalid name.
 create or replace function mdm._own_signal_key(p_job_id bigint, p_name text)
 returns text
 language plpgsql
@@ -150,6 +134,3 @@ begin
   return format('job/%s/%s', mdm._first_job(p_job_id), p_name);
 end
 $$;
-
-comment on function mdm._own_signal_key(bigint, text) is
-  'Returns the key of a signal that is addressed to a job. Raises MJ005 for an invalid name. Private.';

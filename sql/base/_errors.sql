@@ -1,5 +1,6 @@
 -- Raising errors, checking common arguments, and grouping similar error texts.
 
+-- Raises p_sqlstate (MJnnn) with message, detail (NULL = none) and hint.
 -- Raises the engine's errors for callers, so that each has a SQLSTATE and a hint that names the remedy. Warnings, and
 -- errors that a function catches itself, use RAISE directly. The built-in kinds have their own helper.
 create or replace function mdm._raise(p_sqlstate text, p_message text, p_detail text, p_hint text)
@@ -17,9 +18,7 @@ begin
 end
 $$;
 
-comment on function mdm._raise(text, text, text, text) is
-  'Raises p_sqlstate (MJnnn) with message, detail (NULL = none) and hint. Private.';
-
+-- Returns the hint for a JSON argument of the wrong type: p_hint, unless the value was encoded twice.
 -- Some drivers, such as postgres.js, encode JSON text again. The usual hint would then mislead.
 create or replace function mdm._json_hint(p_value jsonb, p_hint text)
 returns text
@@ -35,9 +34,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._json_hint(jsonb, text) is
-  'Returns the hint for a JSON argument of the wrong type: p_hint, unless the value was encoded twice. Private.';
-
+-- Returns the first line of an error with addresses, ids and numbers masked. Idempotent.
 -- Reduces an error to what it shares with similar ones: its first line, with addresses, ids and numbers masked. The
 -- first status code, such as 451 or 503, stays if it starts a message, because it tells problems apart. The patterns
 -- have no backslash, which a session with standard_conforming_strings off would read as an escape.
@@ -62,9 +59,7 @@ begin
 end
 $$;
 
-comment on function mdm._error_fingerprint(text) is
-  'Returns the first line of an error with addresses, ids and numbers masked. Idempotent. Private.';
-
+-- Returns p_limit, or raises MJ005 with p_hint unless it is NULL or between 1 and 10,000.
 -- One call handles at most 10,000 rows, which bounds its memory and the time for which it holds locks.
 create or replace function mdm._check_limit(p_limit int, p_hint text default 'Call the function repeatedly for more.')
 returns int
@@ -79,6 +74,3 @@ begin
   return p_limit;
 end
 $$;
-
-comment on function mdm._check_limit(int, text) is
-  'Returns p_limit, or raises MJ005 with p_hint unless it is NULL or between 1 and 10,000. Private.';

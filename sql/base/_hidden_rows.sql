@@ -5,6 +5,7 @@
 do $do$
 begin
   execute format($function$
+-- Returns what keeps a role from some rows of a table or view in these commands, with the SQL that cures it.
 create or replace function mdm._hiding_policies(p_table regclass, p_role name, p_commands text[])
 returns table (o_problem text, o_remedy text)
 language plpgsql
@@ -23,9 +24,7 @@ $$;
 end
 $do$;
 
-comment on function mdm._hiding_policies(regclass, name, text[]) is
-  'Returns what keeps a role from some rows of a table or view in these commands, with the SQL that cures it. Private.';
-
+-- Returns false if no policy applies to the current role in this table, and true if one might.
 -- A plain job must not pay for a query of the catalogs. This is inlined, and reads only the server's caches. A relation
 -- that has neither a file nor partitions may be a view.
 create or replace function mdm._may_hide_rows(p_table regclass)
@@ -37,9 +36,7 @@ as $$
   select row_security_active(p_table) or (pg_relation_filenode(p_table) is null and pg_partition_root(p_table) is null);
 $$;
 
-comment on function mdm._may_hide_rows(regclass) is
-  'Returns false if no policy applies to the current role in this table, and true if one might. Private.';
-
+-- Returns whether a policy might hide principals, or their bindings to tenants.
 create or replace function mdm._may_hide_bindings()
 returns boolean
 language sql
@@ -49,9 +46,7 @@ as $$
   select mdm._may_hide_rows('mdm.aa_principal_tenant') or mdm._may_hide_rows('mdm.aa_principal');
 $$;
 
-comment on function mdm._may_hide_bindings() is
-  'Returns whether a policy might hide principals, or their bindings to tenants. Private.';
-
+-- Returns true if a policy lets the current role do anything in this table, and false if that is unknown.
 -- A shortcut for the usual case, which is much faster than the whole rule: the table has the policy that the rule
 -- asks for, and no restrictive one applies.
 create or replace function mdm._has_our_policy(p_table regclass)
@@ -73,9 +68,8 @@ begin
 end
 $$;
 
-comment on function mdm._has_our_policy(regclass) is
-  'Returns true if a policy lets the current role do anything in this table, and false if that is unknown. Private.';
-
+-- Keeps the policies of a table from changing, and raises MJ007 if they keep the current role from any row in these
+-- commands.
 -- Changing a policy takes an exclusive lock on the table. So after this lock, the answer holds until the transaction
 -- ends. The function is volatile, so that it sees a change that it has waited for.
 create or replace function mdm._lock_and_check_policies(p_table regclass, p_commands text[])
@@ -116,7 +110,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._lock_and_check_policies(regclass, text[]) is
-  'Keeps the policies of a table from changing, and raises MJ007 if they keep the current role from any row in these '
-  'commands. Private.';

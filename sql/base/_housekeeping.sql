@@ -1,6 +1,7 @@
 -- A claim goes on when its survey or sweep fails, and leaves the error for v_job_health. Like a claim, these functions
 -- wait for no row. They write aa_job_housekeeping_error.
 
+-- The statement_timeout in force, into which a claim fits its housekeeping; NULL = none.
 create or replace function mdm._statement_timeout()
 returns interval
 language sql
@@ -10,9 +11,7 @@ as $$
   select nullif(current_setting('statement_timeout'), '0')::interval;
 $$;
 
-comment on function mdm._statement_timeout() is
-  'The statement_timeout in force, into which a claim fits its housekeeping; NULL = none. Private.';
-
+-- Whether a periodic call should leave the rest of its work to the next one.
 -- A worker claims nothing during a periodic call, so the call ends after a fifth of a second, or after a second if it
 -- has done little. It stays well within a statement_timeout, which would undo its work every time.
 create or replace function mdm._is_time_up(p_began timestamptz, p_has_done_enough boolean)
@@ -23,9 +22,7 @@ as $$
     case when p_has_done_enough then interval '0.2 seconds' else interval '1 second' end);
 $$;
 
-comment on function mdm._is_time_up(timestamptz, boolean) is
-  'Whether a periodic call should leave the rest of its work to the next one. Private.';
-
+-- Deletes the recorded errors of a task.
 create or replace function mdm._clear_housekeeping_error(p_task text)
 returns void
 language plpgsql
@@ -38,8 +35,7 @@ begin
 end
 $$;
 
-comment on function mdm._clear_housekeeping_error(text) is 'Deletes the recorded errors of a task. Private.';
-
+-- Logs the error of a task, and stores it in place of the last one.
 create or replace function mdm._record_housekeeping_error(p_task text, p_sqlstate text, p_message text)
 returns void
 language plpgsql
@@ -55,6 +51,3 @@ exception
     null;  -- the cause can prevent this write too, and the warning is in the server's log
 end
 $$;
-
-comment on function mdm._record_housekeeping_error(text, text, text) is
-  'Logs the error of a task, and stores it in place of the last one. Private.';

@@ -4,6 +4,7 @@
 -- A "limit" is a lock key, a tenant's limit in a kind, or a kind's max_running. Its name is stored in
 -- aa_job.limited_by, and starts with its scope: key, tenant or kind.
 
+-- The available_at of a parked job, which no claim reaches.
 create or replace function mdm._parked()
 returns timestamptz
 language sql
@@ -13,8 +14,7 @@ as $$
   select 'infinity'::timestamptz;
 $$;
 
-comment on function mdm._parked() is 'The available_at of a parked job, which no claim reaches. Private.';
-
+-- The name of a tenant's lock key; NULL without a key.
 create or replace function mdm._key_limit(p_tenant_id uuid, p_lock_key text)
 returns text
 language sql
@@ -24,8 +24,7 @@ as $$
   select 'key ' || coalesce(p_tenant_id::text, '') || ' ' || p_lock_key;
 $$;
 
-comment on function mdm._key_limit(uuid, text) is 'The name of a tenant''s lock key; NULL without a key. Private.';
-
+-- The name of a tenant's limit in a kind.
 create or replace function mdm._tenant_limit(p_tenant_id uuid, p_job_kind text)
 returns text
 language sql
@@ -35,8 +34,7 @@ as $$
   select 'tenant ' || coalesce(p_tenant_id::text, '') || ' ' || p_job_kind;
 $$;
 
-comment on function mdm._tenant_limit(uuid, text) is 'The name of a tenant''s limit in a kind. Private.';
-
+-- The name of a kind's max_running.
 create or replace function mdm._kind_limit(p_job_kind text)
 returns text
 language sql
@@ -46,8 +44,7 @@ as $$
   select 'kind ' || p_job_kind;
 $$;
 
-comment on function mdm._kind_limit(text) is 'The name of a kind''s max_running. Private.';
-
+-- The scope in a limit's name: key, tenant or kind.
 create or replace function mdm._limit_scope(p_limit text)
 returns text
 language sql
@@ -57,8 +54,8 @@ as $$
   select split_part(p_limit, ' ', 1);
 $$;
 
-comment on function mdm._limit_scope(text) is 'The scope in a limit''s name: key, tenant or kind. Private.';
-
+-- The size of a limit that caps no concurrency: it was removed while jobs were parked for it, or its jobs wait only for
+-- a rate, a shared limit or a cool-down.
 create or replace function mdm._unlimited()
 returns int
 language sql
@@ -68,10 +65,7 @@ as $$
   select 2147483647;
 $$;
 
-comment on function mdm._unlimited() is
-  'The size of a limit that caps no concurrency: it was removed while jobs were parked for it, or its jobs wait only '
-  'for a rate, a shared limit or a cool-down. Private.';
-
+-- Which of the 1,024 rows of mdm.aa_job_lock guards a limit.
 create or replace function mdm._lock_no(p_limit text)
 returns int
 language sql
@@ -80,5 +74,3 @@ parallel safe
 as $$
   select hashtext(p_limit) & 1023;
 $$;
-
-comment on function mdm._lock_no(text) is 'Which of the 1,024 rows of mdm.aa_job_lock guards a limit. Private.';

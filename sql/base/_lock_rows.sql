@@ -1,6 +1,7 @@
 -- Locks the rows of aa_job_lock, which guard lock keys, limits and surveys. Writes aa_job_lock if rows are missing, as
 -- they are after TRUNCATE, and in a database from a dump without data.
 
+-- Inserts the missing rows of mdm.aa_job_lock, unless another transaction is doing so.
 -- An insert would wait for another transaction that is inserting the same rows, and a claim must not wait. So only the
 -- holder of a table lock inserts. That lock conflicts with itself, but not with row locks.
 create or replace function mdm._try_create_lock_rows()
@@ -21,9 +22,8 @@ exception
 end
 $$;
 
-comment on function mdm._try_create_lock_rows() is
-  'Inserts the missing rows of mdm.aa_job_lock, unless another transaction is doing so. Private.';
-
+-- Locks these rows of mdm.aa_job_lock until the transaction ends, and returns those that it got. Creates missing rows,
+-- and never waits.
 -- SKIP LOCKED leaves out a missing row just as it does a busy one, so a second query tells them apart.
 create or replace function mdm._try_lock_rows(p_lock_nos int[])
 returns int[]
@@ -43,7 +43,3 @@ begin
   return array(select l.lock_no from mdm.aa_job_lock l where l.lock_no = any (p_lock_nos) for update skip locked);
 end
 $$;
-
-comment on function mdm._try_lock_rows(int[]) is
-  'Locks these rows of mdm.aa_job_lock until the transaction ends, and returns those that it got. Creates missing '
-  'rows, and never waits. Private.';

@@ -1,5 +1,6 @@
 -- Facts that a job's own row does not hold. These functions only read.
 
+-- Returns the newest job with an idempotency key, or NULLs if there is none.
 -- Finds the newest generation of an idempotency key. There are two statements, because IS NOT DISTINCT FROM cannot use
 -- an index.
 --
@@ -44,9 +45,7 @@ begin
 end
 $$;
 
-comment on function mdm._newest_of_key(uuid, text, text) is
-  'Returns the newest job with an idempotency key, or NULLs if there is none. Private.';
-
+-- Returns the failed attempts of a job.
 -- The offset keeps the planner from choosing the index of all jobs' attempts. Inlined.
 create or replace function mdm._attempts_of(p_job_id bigint)
 returns table (saved_at timestamptz, value jsonb)
@@ -59,8 +58,7 @@ as $$
   where mdm._is_attempt_step(o.name);
 $$;
 
-comment on function mdm._attempts_of(bigint) is 'Returns the failed attempts of a job. Private.';
-
+-- Whether each statement sees who runs and waits now. A stricter transaction must neither admit nor wake.
 create or replace function mdm._is_read_committed()
 returns boolean
 language sql
@@ -69,6 +67,3 @@ parallel safe
 as $$
   select current_setting('transaction_isolation') = 'read committed';
 $$;
-
-comment on function mdm._is_read_committed() is
-  'Whether each statement sees who runs and waits now. A stricter transaction must neither admit nor wake. Private.';

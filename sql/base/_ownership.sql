@@ -1,5 +1,6 @@
 -- The role that owns the job system, and the tables and hook functions that it may use.
 
+-- Returns mdm_owner, or the installing login in an installation without roles.
 -- The role that the security definer functions run as.
 create or replace function mdm._owner()
 returns regrole
@@ -13,9 +14,7 @@ as $$
   where c.oid = 'mdm.aa_job'::regclass;
 $$;
 
-comment on function mdm._owner() is
-  'Returns mdm_owner, or the installing login in an installation without roles. Private.';
-
+-- For a bound login, if the functions do not run as mdm_owner: raises MJ007, unless there are no roles.
 -- The limits that tenants share rely on the different owners of the tables and of _all_jobs.
 create or replace function mdm._refuse_copy_without_owners()
 returns void
@@ -31,9 +30,7 @@ begin
 end
 $$;
 
-comment on function mdm._refuse_copy_without_owners() is
-  'For a bound login, if the functions do not run as mdm_owner: raises MJ007, unless there are no roles. Private.';
-
+-- Returns whether a table in schema mdm is our stand-in, rather than the platform's own.
 -- Whether we created a table because the platform had none. Without roles the platform's tables may have our owner too,
 -- so the comment must also say so.
 create or replace function mdm._is_stand_in(p_table_name text)
@@ -52,9 +49,7 @@ as $$
       and obj_description(c.oid, 'pg_class') like '%stand-in%');
 $$;
 
-comment on function mdm._is_stand_in(text) is
-  'Returns whether a table in schema mdm is our stand-in, rather than the platform''s own. Private.';
-
+-- Returns the tables of the job system that have a tenant policy.
 -- A table is isolated by tenant if it has a policy named TABLE_tenant. Without roles, the platform's tables may have
 -- our owner and such a policy too, and whether that is forced is not for us to change.
 create or replace function mdm._tenant_tables()
@@ -74,9 +69,8 @@ as $$
   order by c.relname;
 $$;
 
-comment on function mdm._tenant_tables() is
-  'Returns the tables of the job system that have a tenant policy. Private.';
-
+-- Looks up a kind's function by qualified name, parameter type and result type. Raises MJ007 unless it may run as the
+-- owner.
 -- Looks up a kind's step or cleanup function. It does so on every call, because functions can be dropped or replaced at
 -- any time. A hook is called with the privileges of mdm_owner, so it must belong to a member of that role or be
 -- SECURITY DEFINER.
@@ -121,7 +115,3 @@ begin
   return v_function;
 end
 $$;
-
-comment on function mdm._find_hook(text, regtype, regtype) is
-  'Looks up a kind''s function by qualified name, parameter type and result type. Raises MJ007 unless it may run as '
-  'the owner. Private.';

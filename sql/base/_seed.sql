@@ -1,6 +1,7 @@
 -- The seed: the rows that an installation starts with. TRUNCATE and a dump without data lose them, so the first call
 -- that needs one inserts them again. Writes aa_job_kind, aa_job_retention, aa_job_origin and aa_principal.
 
+-- Inserts the kind cleanup_jobs, the audit log's retention setting, the origin and the principal "unknown", if missing.
 -- Existing rows keep the operators' settings; only the kind's function is updated.
 create or replace procedure mdm._seed_engine()
 language plpgsql
@@ -32,10 +33,7 @@ begin
 end
 $$;
 
-comment on procedure mdm._seed_engine() is
-  'Inserts the kind cleanup_jobs, the audit log''s retention setting, the origin and the principal "unknown", if '
-  'missing. Private.';
-
+-- Returns whether the database has lost its seed.
 -- Test tools often spare the table of kinds, so two tables are checked.
 create or replace function mdm._is_seed_missing()
 returns boolean
@@ -49,8 +47,7 @@ begin
 end
 $$;
 
-comment on function mdm._is_seed_missing() is 'Returns whether the database has lost its seed. Private.';
-
+-- Inserts a lost seed, with that of the built-in kinds if they are installed. Returns whether it did.
 -- An insert would wait for another transaction that is inserting the same rows. So only the holder of a table lock
 -- inserts, and a caller that can do without the rows does not wait for that lock.
 create or replace function mdm._restore_seed(p_may_wait boolean)
@@ -89,9 +86,7 @@ begin
 end
 $$;
 
-comment on function mdm._restore_seed(boolean) is
-  'Inserts a lost seed, with that of the built-in kinds if they are installed. Returns whether it did. Private.';
-
+-- Restores a lost seed for an enqueue that has not found its kind. Returns whether the kind exists now.
 -- Another transaction may have restored the seed since the caller looked, so the result comes from a new look.
 create or replace function mdm._restore_kind(p_job_kind text)
 returns boolean
@@ -102,6 +97,3 @@ begin
   return exists (select from mdm.aa_job_kind k where k.job_kind = p_job_kind);
 end
 $$;
-
-comment on function mdm._restore_kind(text) is
-  'Restores a lost seed for an enqueue that has not found its kind. Returns whether the kind exists now. Private.';

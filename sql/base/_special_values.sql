@@ -1,6 +1,7 @@
 -- Names for the values that have a special meaning in a column. Each function is a single SQL expression without a
 -- SET clause, so the planner inlines it: a call costs nothing, and still matches the indexes.
 
+-- Returns the available_at of a job with an open wait or batch.
 -- A workflow or batch callback waits at this available_at, so that no claim finds it. It is the first time that enqueue
 -- refuses, so no ordinary job has it. To ask whether a job is waiting, use _is_waiting.
 create or replace function mdm._waiting_time()
@@ -12,9 +13,7 @@ as $$
   select timestamptz '9999-12-31 00:00:00+00';
 $$;
 
-comment on function mdm._waiting_time() is
-  'Returns the available_at of a job with an open wait or batch. Private.';
-
+-- Returns false if no job with an open wait has this available_at.
 -- Callbacks enqueued before version 0.3.0 wait one day earlier, where ordinary jobs can be too. So the time can only
 -- rule a job out, which saves the call of _is_waiting on a hot path.
 create or replace function mdm._may_be_waiting(p_available_at timestamptz)
@@ -26,9 +25,8 @@ as $$
   select p_available_at >= timestamptz '9999-12-30 00:00:00+00';
 $$;
 
-comment on function mdm._may_be_waiting(timestamptz) is
-  'Returns false if no job with an open wait has this available_at. Private.';
-
+-- Returns whether a job is a Celery task, given its kind's redact and its payload. For an unknown (NULL) payload,
+-- returns false if the kind cannot have tasks, and otherwise NULL.
 -- The Celery integration stores a task's message under the key "message", and has its kinds redact that key. Its
 -- released versions mark a task in no other way. v_job repeats the expression, because its readers may not call this.
 create or replace function mdm._is_celery_task(p_redact text[], p_payload jsonb)
@@ -40,10 +38,7 @@ as $$
   select 'message' = any (p_redact) and p_payload ?& '{task,id,queue,message}';
 $$;
 
-comment on function mdm._is_celery_task(text[], jsonb) is
-  'Returns whether a job is a Celery task, given its kind''s redact and its payload. For an unknown (NULL) payload, '
-  'returns false if the kind cannot have tasks, and otherwise NULL. Private.';
-
+-- Returns the name of a job's Django or Celery task if many tasks share its kind, and otherwise NULL.
 -- All Django tasks of a queue share a kind, and so do the Celery tasks that have none of their own in a queue. Only the
 -- payload tells them apart. v_job repeats the expression, and the runner's log has it in logs.py.
 create or replace function mdm._task_name(p_job_kind text, p_payload jsonb)
@@ -58,9 +53,7 @@ as $$
   end, 300), '');
 $$;
 
-comment on function mdm._task_name(text, jsonb) is
-  'Returns the name of a job''s Django or Celery task if many tasks share its kind, and otherwise NULL. Private.';
-
+-- Returns a claimed_together with which recovery refunds the attempt.
 -- claimed_together counts the jobs of a claim, and recovery blames a job for a crash only if the count is 1. It sets
 -- this value when a job that was claimed alone turns out to have shared its process, or the process did not crash.
 create or replace function mdm._not_to_blame()
@@ -72,9 +65,7 @@ as $$
   select 2;
 $$;
 
-comment on function mdm._not_to_blame() is
-  'Returns a claimed_together with which recovery refunds the attempt. Private.';
-
+-- Returns whether a job had not started since its enqueue or replay when it got this lease.
 -- A claim overwrites claimed_together, so the lowest bit of its random lease number keeps whether that was NULL.
 create or replace function mdm._is_first_lease(p_lease_no bigint)
 returns boolean
@@ -85,9 +76,7 @@ as $$
   select p_lease_no & 1 = 1;
 $$;
 
-comment on function mdm._is_first_lease(bigint) is
-  'Returns whether a job had not started since its enqueue or replay when it got this lease. Private.';
-
+-- Returns the reason with which yield_job releases a job.
 -- The runner recognizes this text too, as GAVE_WAY.
 create or replace function mdm._yield_reason()
 returns text
@@ -98,8 +87,7 @@ as $$
   select 'gave way to other jobs';
 $$;
 
-comment on function mdm._yield_reason() is 'Returns the reason with which yield_job releases a job. Private.';
-
+-- Returns the name of the step that keeps the error of the attempt with this lease.
 -- The errors of failed attempts are stored as steps, under names that handlers may not use.
 create or replace function mdm._attempt_step(p_lease_no bigint)
 returns text
@@ -110,9 +98,7 @@ as $$
   select 'attempt ' || p_lease_no::text;
 $$;
 
-comment on function mdm._attempt_step(bigint) is
-  'Returns the name of the step that keeps the error of the attempt with this lease. Private.';
-
+-- Returns whether a step name is reserved for the error of a failed attempt.
 -- This must stay the predicate of ix_aa_job_step_attempt.
 create or replace function mdm._is_attempt_step(p_name text)
 returns boolean
@@ -123,9 +109,7 @@ as $$
   select p_name like 'attempt %';
 $$;
 
-comment on function mdm._is_attempt_step(text) is
-  'Returns whether a step name is reserved for the error of a failed attempt. Private.';
-
+-- Returns whether a step with this name is work that a handler has done.
 -- The other steps are the records of the engine and of runners.
 create or replace function mdm._is_handler_step(p_name text)
 returns boolean
@@ -138,9 +122,7 @@ as $$
     and not mdm._is_attempt_step(p_name);
 $$;
 
-comment on function mdm._is_handler_step(text) is
-  'Returns whether a step with this name is work that a handler has done. Private.';
-
+-- Returns the mark of a failed attempt whose job was alone in a process that died.
 -- The mark of a crash is merged into the value of the attempt's step.
 create or replace function mdm._crash_mark()
 returns jsonb
@@ -151,9 +133,7 @@ as $$
   select jsonb '{"crashed": true}';
 $$;
 
-comment on function mdm._crash_mark() is
-  'Returns the mark of a failed attempt whose job was alone in a process that died. Private.';
-
+-- Returns the tenant, or the nil UUID for NULL.
 -- Tenant policies and the index of lock keys compare "no tenant" as the nil UUID, because NULL equals nothing.
 create or replace function mdm._tenant_or_nil(p_tenant_id uuid)
 returns uuid
@@ -164,9 +144,8 @@ as $$
   select coalesce(p_tenant_id, uuid '00000000-0000-0000-0000-000000000000');
 $$;
 
-comment on function mdm._tenant_or_nil(uuid) is
-  'Returns the tenant, or the nil UUID for NULL. Private.';
-
+-- Returns whether a kind is paused at this time. v_job_counts, the built-in kinds and the Python package may not call
+-- this, and repeat its expression.
 create or replace function mdm._is_paused(p_kind mdm.aa_job_kind, p_at timestamptz)
 returns boolean
 language sql
@@ -176,10 +155,7 @@ as $$
   select (p_kind.paused_until > p_at) is true;
 $$;
 
-comment on function mdm._is_paused(mdm.aa_job_kind, timestamptz) is
-  'Returns whether a kind is paused at this time. v_job_counts, the built-in kinds and the Python package may not call '
-  'this, and repeat its expression. Private.';
-
+-- Returns whether a shared limit has max_rate_per_tenant.
 create or replace function mdm._has_shared_tenant_rate(p_shared_limit text)
 returns boolean
 language plpgsql
@@ -192,9 +168,7 @@ begin
 end
 $$;
 
-comment on function mdm._has_shared_tenant_rate(text) is
-  'Returns whether a shared limit has max_rate_per_tenant. Private.';
-
+-- Returns whether the tenants of a kind take turns.
 -- A rate per tenant implies turns. Otherwise other tenants would wait until a large backlog has been parked.
 create or replace function mdm._is_fair(p_kind mdm.aa_job_kind)
 returns boolean
@@ -206,9 +180,7 @@ as $$
     or (p_kind.shared_limit is not null and mdm._has_shared_tenant_rate(p_kind.shared_limit));
 $$;
 
-comment on function mdm._is_fair(mdm.aa_job_kind) is
-  'Returns whether the tenants of a kind take turns. Private.';
-
+-- Returns the turn_of of a new job.
 -- In a fair kind the tenants take turns. Jobs without a tenant share the last turn, the highest UUID, because NULL in
 -- turn_of means that the kind was not fair at enqueue.
 create or replace function mdm._turn_of(p_fair boolean, p_tenant_id uuid)
@@ -220,9 +192,7 @@ as $$
   select case when p_fair then coalesce(p_tenant_id, uuid 'ffffffff-ffff-ffff-ffff-ffffffffffff') end;
 $$;
 
-comment on function mdm._turn_of(boolean, uuid) is
-  'Returns the turn_of of a new job. Private.';
-
+-- Returns p_count + 1, but at most the largest integer.
 -- Counters stop at the largest integer, so that an overflow never keeps a job from being released or recovered.
 create or replace function mdm._increment(p_count int)
 returns int
@@ -233,9 +203,7 @@ as $$
   select least(p_count, 2147483646) + 1;
 $$;
 
-comment on function mdm._increment(int) is
-  'Returns p_count + 1, but at most the largest integer. Private.';
-
+-- Returns the lowest priority number.
 -- A bigint, like the next, so that a range of priorities can end after the largest integer.
 create or replace function mdm._lowest_priority()
 returns bigint
@@ -246,9 +214,7 @@ as $$
   select (-2147483648)::bigint;
 $$;
 
-comment on function mdm._lowest_priority() is
-  'Returns the lowest priority number. Private.';
-
+-- Returns a number above all priorities.
 create or replace function mdm._beyond_priorities()
 returns bigint
 language sql
@@ -258,9 +224,7 @@ as $$
   select 2147483648;
 $$;
 
-comment on function mdm._beyond_priorities() is
-  'Returns a number above all priorities. Private.';
-
+-- Returns the maximum size of a stored error text.
 -- Longer error texts are truncated.
 create or replace function mdm._max_error_bytes()
 returns int
@@ -270,6 +234,3 @@ parallel safe
 as $$
   select 8192;
 $$;
-
-comment on function mdm._max_error_bytes() is
-  'Returns the maximum size of a stored error text. Private.';

@@ -1,5 +1,6 @@
 -- Parsing the durations, times and rates that arrive as text in JSON arguments.
 
+-- Parses a duration such as 30s, 1h30m or 2 days into hours and seconds. NULL if the text is not one.
 -- The duration grammar of util/durations.py. A cast to interval guesses: it reads '1,5 hours' as 29 hours.
 create or replace function mdm._parse_duration(p_text text)
 returns interval
@@ -60,9 +61,7 @@ begin
 end
 $$;
 
-comment on function mdm._parse_duration(text) is
-  'Parses a duration such as 30s, 1h30m or 2 days into hours and seconds. NULL if the text is not one. Private.';
-
+-- Casts text to an interval. Returns NULL if it is invalid or would be misread.
 -- Settings in SQL also take PostgreSQL's other interval literals, except for the forms that it misreads.
 create or replace function mdm._cast_interval(p_text text)
 returns interval
@@ -82,9 +81,7 @@ exception
 end
 $$;
 
-comment on function mdm._cast_interval(text) is
-  'Casts text to an interval. Returns NULL if it is invalid or would be misread. Private.';
-
+-- Parses the duration in a setting of a kind or job. NULL if the text is not one.
 create or replace function mdm._setting_duration(p_text text)
 returns interval
 language plpgsql
@@ -96,9 +93,8 @@ begin
 end
 $$;
 
-comment on function mdm._setting_duration(text) is
-  'Parses the duration in a setting of a kind or job. NULL if the text is not one. Private.';
-
+-- Parses a time inside JSON. A plain duration counts backward if p_past is true. Raises MJ005, naming p_name, for an
+-- ambiguous form, and a data exception for an impossible date.
 -- The time grammar of util/durations.py. A cast to timestamptz guesses: it reads '05.01.2026' as 1 May, and
 -- 'UTC+1' as one hour behind UTC. Unlike Python, this also takes PostgreSQL's own literals where they are unambiguous.
 create or replace function mdm._parse_time(p_text text, p_name text, p_past boolean)
@@ -147,10 +143,7 @@ begin
 end
 $$;
 
-comment on function mdm._parse_time(text, text, boolean) is
-  'Parses a time inside JSON. A plain duration counts backward if p_past is true. Raises MJ005, naming p_name, for '
-  'an ambiguous form, and a data exception for an impossible date. Private.';
-
+-- Rewrites a rate such as 100/min or 500/day as aa_job_kind stores it. Raises MJ005, naming p_name.
 -- aa_job_kind stores rates per s, m or h. Any other period becomes a rate per hour, rounded down.
 create or replace function mdm._parse_rate(p_text text, p_name text)
 returns text
@@ -186,9 +179,7 @@ begin
 end
 $$;
 
-comment on function mdm._parse_rate(text, text) is
-  'Rewrites a rate such as 100/min or 500/day as aa_job_kind stores it. Raises MJ005, naming p_name. Private.';
-
+-- A rate such as 14/s, 100/m or 0.5/h in jobs per second.
 -- The constraints of aa_job_kind have validated the rate. Inlined.
 create or replace function mdm._per_second(p_rate text)
 returns double precision
@@ -198,5 +189,3 @@ parallel safe
 as $$
   select split_part(p_rate, '/', 1)::float8 / case right(p_rate, 1) when 's' then 1 when 'm' then 60 else 3600 end;
 $$;
-
-comment on function mdm._per_second(text) is 'A rate such as 14/s, 100/m or 0.5/h in jobs per second. Private.';

@@ -1,3 +1,4 @@
+-- Takes the maintenance lock for this transaction. Returns false if another session holds it.
 -- One transaction at a time does maintenance, and the others do not wait. The lock is the row of the kind cleanup_jobs,
 -- because any login could take an advisory lock and keep it.
 create or replace function mdm._try_lock_maintenance()
@@ -16,6 +17,3 @@ begin
   return found;
 end
 $$;
-
-comment on function mdm._try_lock_maintenance() is
-  'Takes the maintenance lock for this transaction. Returns false if another session holds it. Private.';

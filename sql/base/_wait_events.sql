@@ -1,5 +1,6 @@
 -- What the folders above waits/ need of it: whether a job waits, and a way to say that an awaited job has ended.
 
+-- Returns whether a job has an open wait, or is the callback of an open batch.
 -- The wait's row decides. available_at cannot: see _may_be_waiting.
 create or replace function mdm._is_waiting(p_job_id bigint)
 returns boolean
@@ -14,9 +15,7 @@ begin
 end
 $$;
 
-comment on function mdm._is_waiting(bigint) is
-  'Returns whether a job has an open wait, or is the callback of an open batch. Private.';
-
+-- Returns whether a job has ever begun a wait.
 -- A workflow is a job that has opened a wait. It is pending most of the time, but its work has already begun.
 create or replace function mdm._is_workflow(p_job_id bigint)
 returns boolean
@@ -31,8 +30,7 @@ begin
 end
 $$;
 
-comment on function mdm._is_workflow(bigint) is 'Returns whether a job has ever begun a wait. Private.';
-
+-- Returns whether a job has ever begun a wait, or is a successor.
 create or replace function mdm._has_waited_or_continued(p_job_id bigint)
 returns boolean
 language sql
@@ -42,9 +40,7 @@ as $$
   select mdm._is_workflow(p_job_id) or mdm._first_job(p_job_id) <> p_job_id;
 $$;
 
-comment on function mdm._has_waited_or_continued(bigint) is
-  'Returns whether a job has ever begun a wait, or is a successor. Private.';
-
+-- Returns whether a job is dead only because it has stopped for a repair.
 -- A dead job that needs repair has not failed for good: a replay continues it once its code or input is corrected. So
 -- its parents go on waiting, and cancelling treats it as unfinished. Its worker saves the step with the failure.
 create or replace function mdm._needs_repair(p_job_id bigint)
@@ -63,9 +59,7 @@ begin
 end
 $$;
 
-comment on function mdm._needs_repair(bigint) is
-  'Returns whether a job is dead only because it has stopped for a repair. Private.';
-
+-- Has resolve_waits check the jobs that wait for these, which have just ended.
 -- Every way to end or delete a job calls this. It only inserts, so the members of a fan-out never wait for each other,
 -- and nothing is decided before their ends have committed. Maintenance finds a wait for which it was not called.
 create or replace function mdm._note_ends(p_job_ids bigint[])
@@ -88,9 +82,7 @@ begin
 end
 $$;
 
-comment on function mdm._note_ends(bigint[]) is
-  'Has resolve_waits check the jobs that wait for these, which have just ended. Private.';
-
+-- Returns a job if it has an idempotency key or is a successor, and otherwise no row.
 -- An idempotency key leads to its job, and from there to the job's successors. So a wait can join those at any time.
 -- Inlined.
 create or replace function mdm._joinable_job(p_job_id bigint)
@@ -105,9 +97,8 @@ as $$
     or (select true from mdm.aa_job_continuation c where c.job_id = j.id);
 $$;
 
-comment on function mdm._joinable_job(bigint) is
-  'Returns a job if it has an idempotency key or is a successor, and otherwise no row. Private.';
-
+-- Has resolve_waits check the waits for those of these jobs that a wait can join, in a second or once they stop
+-- running.
 -- A wait that joins an existing job may commit unseen by the transaction that ends the job. This event names the job,
 -- so its waiters are looked up later, and it repeats for as long as the job is running.
 -- Waits add it because a completion does no extra work. A pending job is not watched, so ending one adds it too.
@@ -126,10 +117,7 @@ begin
 end
 $$;
 
-comment on function mdm._watch_shared(bigint[]) is
-  'Has resolve_waits check the waits for those of these jobs that a wait can join, in a second or once they stop '
-  'running. Private.';
-
+-- Returns whether a job is done without having done its work.
 -- A done job has an error only if a newer job with its idempotency key has superseded it. Inlined.
 create or replace function mdm._is_superseded(p_job mdm.aa_job)
 returns boolean
@@ -140,9 +128,7 @@ as $$
   select p_job.status::text = 'done' and p_job.idempotency_key is not null and p_job.last_error is not null;
 $$;
 
-comment on function mdm._is_superseded(mdm.aa_job) is
-  'Returns whether a job is done without having done its work. Private.';
-
+-- Returns the latest job in the workflow of a joinable job, or of the newer job that has superseded it.
 -- Inlined.
 create or replace function mdm._latest_job_for(p_job_id bigint)
 returns table (id bigint, is_superseded boolean)
@@ -163,9 +149,7 @@ as $$
   offset 0;
 $$;
 
-comment on function mdm._latest_job_for(bigint) is
-  'Returns the latest job in the workflow of a joinable job, or of the newer job that has superseded it. Private.';
-
+-- Returns whether following the handover of a job leads back to that job.
 -- Two jobs can hand over to each other at the same moment, so a cycle cannot be refused when it is written. A job
 -- without a handover need not be the end: a successor may have been superseded.
 create or replace function mdm._is_handover_cyclic(p_job_id bigint)
@@ -187,9 +171,7 @@ begin
 end
 $$;
 
-comment on function mdm._is_handover_cyclic(bigint) is
-  'Returns whether following the handover of a job leads back to that job. Private.';
-
+-- Returns what _save_handover_outcomes has saved of a job. For a job that exists, that is NULL or no row.
 -- Inlined.
 create or replace function mdm._outcome_of_deleted_target(p_job_id bigint)
 returns table (outcome jsonb, ended_at timestamptz)
@@ -200,9 +182,7 @@ as $$
   select h.outcome, h.ended_at from mdm.aa_job_handover h where h.target_id = p_job_id limit 1;
 $$;
 
-comment on function mdm._outcome_of_deleted_target(bigint) is
-  'Returns what _save_handover_outcomes has saved of a job. For a job that exists, that is NULL or no row. Private.';
-
+-- Returns the job that takes the place of a child in the waits for it, if there is one.
 -- The one rule for which job a wait follows. If the child has continued, that is the latest job of its workflow. If
 -- the child is superseded, the newer job does the work, so a workflow waits for that one and its successors instead. A
 -- batch counts a superseded member as done. If the latest job has handed over to an existing job
@@ -229,9 +209,7 @@ as $$
   where f.id <> p_child_id;
 $$;
 
-comment on function mdm._job_to_follow(bigint) is
-  'Returns the job that takes the place of a child in the waits for it, if there is one. Private.';
-
+-- Points the waits for these children at the jobs that _job_to_follow names. Returns for how many it did.
 -- Claims call this, so it skips locked items. It may also race with the successor's own continue_job. Neither does
 -- harm, because it is called again before a wait closes, and before a child is deleted. A wait that is about to close
 -- passes its job as p_waiter_id, and then skips none of its items.
@@ -279,6 +257,3 @@ begin
   return v_count;
 end
 $$;
-
-comment on function mdm._follow_successors(bigint[], bigint) is
-  'Points the waits for these children at the jobs that _job_to_follow names. Returns for how many it did. Private.';

@@ -1,5 +1,6 @@
 -- The kinds and jobs of Celery tasks. runner/jobrunner/celery/routing.py names the kinds.
 
+-- Returns the kinds that can have Celery tasks.
 create or replace function mdm._celery_kinds()
 returns setof mdm.aa_job_kind
 language sql
@@ -9,8 +10,7 @@ as $$
   select k.* from mdm.aa_job_kind k where mdm._is_celery_task(k.redact, p_payload => null) is not false;
 $$;
 
-comment on function mdm._celery_kinds() is 'Returns the kinds that can have Celery tasks. Private.';
-
+-- Returns the Celery kinds outside a namespace. NULL stands for the applications that have none.
 -- A task or queue may have "::" in its own name, so only the caller's namespace and the recorded ones count.
 create or replace function mdm._foreign_celery_kinds(p_namespace text)
 returns text[]
@@ -34,9 +34,8 @@ begin
 end
 $$;
 
-comment on function mdm._foreign_celery_kinds(text) is
-  'Returns the Celery kinds outside a namespace. NULL stands for the applications that have none. Private.';
-
+-- Returns the first candidate that is registered, in its queue if it names one, and with the declared settings of the
+-- kind declared_like if it names one.
 -- A kind that was declared for a task's limits stays registered after the limits have gone, but nobody serves it.
 create or replace function mdm._choose_celery_kind(p_candidates jsonb)
 returns mdm.aa_job_kind
@@ -64,10 +63,7 @@ begin
 end
 $$;
 
-comment on function mdm._choose_celery_kind(jsonb) is
-  'Returns the first candidate that is registered, in its queue if it names one, and with the declared settings of '
-  'the kind declared_like if it names one. Private.';
-
+-- Saves the tenants that the followers of a new job may have. Raises MJ007 if one of them names another.
 -- A runner sends a task's followers with its own login, so it must know what the task's sender could have sent. A
 -- producer can write anything into a payload, but no step. Without one, the job's own tenant is all that is allowed,
 -- and a job without a tenant can only have come from a login that may do everything.
@@ -100,6 +96,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._note_celery_sender(bigint, uuid, jsonb) is
-  'Saves the tenants that the followers of a new job may have. Raises MJ007 if one of them names another. Private.';

@@ -18,6 +18,7 @@
 -- the worker free until the member has no more jobs, because a backlog under a low rate would then stop all the
 -- worker's other kinds.
 
+-- Those of a claim's kinds that share a limit with some kind that the claim does not serve; NULL = none.
 create or replace function mdm._members_of_partly_served_limits(p_kinds mdm.aa_job_kind[], p_served_kinds text[])
 returns mdm.aa_job_kind[]
 language plpgsql
@@ -35,9 +36,7 @@ begin
 end
 $$;
 
-comment on function mdm._members_of_partly_served_limits(mdm.aa_job_kind[], text[]) is
-  'Those of a claim''s kinds that share a limit with some kind that the claim does not serve; NULL = none. Private.';
-
+-- The name of the setting that says since when a session's workers have all been busy with jobs outside a shared limit.
 -- If the session's last claim filled its batch without any job of this shared limit, the setting has the time of that
 -- claim, in seconds since 1970. Otherwise it is Infinity, which means that the worker is not away. A session without
 -- the setting counts as having been away for a long time. Inlined.
@@ -50,10 +49,8 @@ as $$
   select 'mdm.away_' || md5(p_shared_limit);
 $$;
 
-comment on function mdm._away_setting(text) is
-  'The name of the setting that says since when a session''s workers have all been busy with jobs outside a shared '
-  'limit. Private.';
-
+-- At the end of a claim, records in the session, for each shared limit, whether the claim has filled its batch with
+-- only jobs outside that limit, and if so when.
 create or replace function mdm._remember_absence(p_members mdm.aa_job_kind[], p_ids bigint[], p_is_full boolean)
 returns void
 language plpgsql
@@ -68,10 +65,8 @@ begin
 end
 $$;
 
-comment on function mdm._remember_absence(mdm.aa_job_kind[], bigint[], boolean) is
-  'At the end of a claim, records in the session, for each shared limit, whether the claim has filled its batch with '
-  'only jobs outside that limit, and if so when. Private.';
-
+-- Whether a shared limit can have a slot by p_until, and a member that only other workers serve competes with p_member
+-- for that slot.
 -- Keeping a worker free for p_member is worthwhile only if both of these hold:
 --   - The limit could let a job start by p_until: its size is not zero, and it has a token by then if it needs one.
 --   - Another member competes for the slot. That is a member which this claim does not serve, which is not paused, and
@@ -118,10 +113,9 @@ begin
 end
 $$;
 
-comment on function mdm._is_turn_worth_waiting_for(mdm.aa_job_kind, text, uuid, text[], timestamptz) is
-  'Whether a shared limit can have a slot by p_until, and a member that only other workers serve competes with '
-  'p_member for that slot. Private.';
-
+-- Begins to keep this worker free for a member that got no slot, if the worker has been away. Otherwise, unless the
+-- worker is already being kept free, lets the member's entry in the queue expire in a moment, so that the limit does
+-- not wait for a busy worker. Returns the entry.
 -- Call this when the batch is full, but has no job of the member's shared limit. A worker is kept free only if this
 -- claim has tried and failed to get a slot for the member. That shows in one of two ways, which are the two branches of
 -- the union:
@@ -182,11 +176,8 @@ begin
 end
 $$;
 
-comment on function mdm._renew_busy_member(text, mdm.aa_job_kind, text[], bigint[], timestamptz) is
-  'Begins to keep this worker free for a member that got no slot, if the worker has been away. Otherwise, unless the '
-  'worker is already being kept free, lets the member''s entry in the queue expire in a moment, so that the limit does '
-  'not wait for a busy worker. Returns the entry. Private.';
-
+-- Returns whether the full batch p_ids must be one job smaller, to keep a worker free for one of these members. Also
+-- updates the members' entries in the queues of their shared limits.
 -- The worker is not kept free in these cases:
 --   - Every job in the batch is more urgent than the member's job, so a more urgent job would have to be left out.
 --   - The member has no job left that waits for the limit.
@@ -219,8 +210,3 @@ begin
   return v_is_kept;
 end
 $$;
-
-comment on function mdm._try_keep_worker(
-  text, mdm.aa_job_kind[], text[], mdm._claim_lane[], bigint[], bigint[], timestamptz) is
-  'Returns whether the full batch p_ids must be one job smaller, to keep a worker free for one of these members. Also '
-  'updates the members'' entries in the queues of their shared limits. Private.';

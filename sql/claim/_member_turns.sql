@@ -19,6 +19,7 @@
 -- lock, that keep the limit from being exceeded. So entries are written without that lock. Like the row of a token
 -- bucket, an entry is replaced with a delete and an insert, which never wait for another transaction.
 
+-- The latest row of aa_job_member_turn for a kind, if any.
 -- Inlined.
 create or replace function mdm._turn_of_member(p_job_kind text)
 returns setof mdm.aa_job_member_turn
@@ -29,8 +30,7 @@ as $$
   select t.* from mdm.aa_job_member_turn t where t.job_kind = p_job_kind order by t.id desc limit 1;
 $$;
 
-comment on function mdm._turn_of_member(text) is 'The latest row of aa_job_member_turn for a kind, if any. Private.';
-
+-- Stores a member's entry, and deletes the previous one unless that is locked.
 -- p_turn.id names the row to replace. The times in p_turn are NULL if the member has never been in the queue, because
 -- it has waited only for a tenant's share of the limit. They then default to the current time, so the entry has already
 -- expired and records only the kept worker.
@@ -57,9 +57,7 @@ begin
 end
 $$;
 
-comment on function mdm._replace_member_turn(mdm.aa_job_member_turn) is
-  'Stores a member''s entry, and deletes the previous one unless that is locked. Private.';
-
+-- Enters a member in the queue of its shared limit, or renews its entry. After a turn, moves the member to the back.
 -- An entry lasts twice as long as the worker took to ask again, but at least c_shortest and at most c_longest.
 --
 --   p_had_turn  the claim has got a job of the member's shared limit
@@ -108,10 +106,7 @@ begin
 end
 $$;
 
-comment on function mdm._store_member_turn(text, boolean, boolean, bigint) is
-  'Enters a member in the queue of its shared limit, or renews its entry. After a turn, moves the member to the back. '
-  'Private.';
-
+-- Whether a claim with these lanes must leave the free slots of a shared limit to a member that it does not serve.
 -- Another member is ahead of this claim's members if its next job has a lower priority number, or if the priority is
 -- the same and that member has waited longer. It counts only while it has a due job that it could start, and while it
 -- is limited for all tenants together (_needs_room). The second condition matters if a cool-down was the only such
@@ -162,10 +157,8 @@ begin
 end
 $$;
 
-comment on function mdm._is_another_members_turn(mdm._limit, mdm._claim_lane[], bigint) is
-  'Whether a claim with these lanes must leave the free slots of a shared limit to a member that it does not serve. '
-  'Private.';
-
+-- At the end of a claim, for each shared limit of which the claim has got a job, moves the members that the claim asked
+-- for to the back of that limit's queue.
 -- p_wants_more: the batch is short, so the worker would have taken more jobs.
 create or replace function mdm._pass_member_turns(
   p_kinds mdm.aa_job_kind[],
@@ -197,7 +190,3 @@ begin
   end loop;
 end
 $$;
-
-comment on function mdm._pass_member_turns(mdm.aa_job_kind[], mdm._claim_lane[], bigint[], boolean) is
-  'At the end of a claim, for each shared limit of which the claim has got a job, moves the members that the claim '
-  'asked for to the back of that limit''s queue. Private.';

@@ -13,6 +13,7 @@
 --
 -- Locks the rows of aa_job_lock for the limits of those kinds, and writes aa_job_member_turn.
 
+-- How many of the jobs have one of these kinds.
 create or replace function mdm._count_jobs_of(p_ids bigint[], p_job_kinds text[])
 returns bigint
 language plpgsql
@@ -27,8 +28,7 @@ begin
 end
 $$;
 
-comment on function mdm._count_jobs_of(bigint[], text[]) is 'How many of the jobs have one of these kinds. Private.';
-
+-- Of all the places that these kinds have won together, keeps the first p_room and removes the rest.
 -- p_lane_nos is a result of _divide_places. o_cut_kinds are the kinds that have lost a place; NULL = none.
 create or replace function mdm._cut_places(
   p_lanes mdm._claim_lane[],
@@ -53,9 +53,7 @@ begin
 end
 $$;
 
-comment on function mdm._cut_places(mdm._claim_lane[], int[], text[], bigint) is
-  'Of all the places that these kinds have won together, keeps the first p_room and removes the rest. Private.';
-
+-- Adds the limits of these kinds to the rooms, and returns those limits, each shared one after its members.
 -- Locks the limits that have no entry in io_rooms yet, and counts their room. Shared limits are handled before their
 -- members (the kinds that share them). If it is the turn of a member that this claim does not serve, the shared limit
 -- gets no room, and this claim takes no lock for that limit or its members. Otherwise a concurrent claim for that other
@@ -97,9 +95,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_rooms(text[], mdm._claim_lane[], bigint, bigint[], int, jsonb) is
-  'Adds the limits of these kinds to the rooms, and returns those limits, each shared one after its members. Private.';
-
+-- Takes away the places for which a limit with max_running or max_rate has no room, and names their kinds.
 -- Applies max_running and max_rate to the result of _divide_places. First, each kind keeps only as many places as it
 -- has free slots and tokens. Then the members of a shared limit together keep only as many places as the shared limit
 -- has slots and tokens. A kind's limits are locked the first time that the kind wins a place. If they were locked
@@ -155,9 +151,7 @@ begin
 end
 $$;
 
-comment on function mdm._fit_places(mdm._claim_lane[], bigint[], int, int[], jsonb) is
-  'Takes away the places for which a limit with max_running or max_rate has no room, and names their kinds. Private.';
-
+-- Subtracts p_jobs, which the batch has taken from this lane, from the room of the lane's kind.
 -- Inlined, like the next two functions.
 create or replace function mdm._use_room(p_rooms jsonb, p_lane mdm._claim_lane, p_jobs int)
 returns jsonb
@@ -169,9 +163,7 @@ as $$
     || jsonb_build_object(p_lane.job_kind, coalesce((p_rooms -> p_lane.job_kind)::bigint, mdm._unlimited()) - p_jobs);
 $$;
 
-comment on function mdm._use_room(jsonb, mdm._claim_lane, int) is
-  'Subtracts p_jobs, which the batch has taken from this lane, from the room of the lane''s kind. Private.';
-
+-- Sets the room of this lane's kind to zero, whether or not the kind has a limit.
 create or replace function mdm._close_room(p_rooms jsonb, p_lane mdm._claim_lane)
 returns jsonb
 language sql
@@ -181,9 +173,7 @@ as $$
   select p_rooms || jsonb_build_object(p_lane.job_kind, 0);
 $$;
 
-comment on function mdm._close_room(jsonb, mdm._claim_lane) is
-  'Sets the room of this lane''s kind to zero, whether or not the kind has a limit. Private.';
-
+-- Whether the batch may have no more jobs from this lane.
 create or replace function mdm._is_out_of_room(p_rooms jsonb, p_lane mdm._claim_lane)
 returns boolean
 language sql
@@ -192,6 +182,3 @@ parallel safe
 as $$
   select ((p_rooms -> p_lane.job_kind)::bigint <= 0) is true;
 $$;
-
-comment on function mdm._is_out_of_room(jsonb, mdm._claim_lane) is
-  'Whether the batch may have no more jobs from this lane. Private.';

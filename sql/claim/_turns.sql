@@ -11,6 +11,7 @@
 -- Each session uses a setting to remember the tenant that it served last. A position that all sessions shared would be
 -- a row that every claim has to update.
 
+-- The turn of the jobs that were enqueued before their kind was fair.
 create or replace function mdm._first_turn()
 returns uuid
 language sql
@@ -20,8 +21,7 @@ as $$
   select mdm._tenant_or_nil(null);
 $$;
 
-comment on function mdm._first_turn() is 'The turn of the jobs that were enqueued before their kind was fair. Private.';
-
+-- The turn of the jobs without a tenant.
 create or replace function mdm._last_turn()
 returns uuid
 language sql
@@ -31,8 +31,8 @@ as $$
   select mdm._turn_of(true, null);
 $$;
 
-comment on function mdm._last_turn() is 'The turn of the jobs without a tenant. Private.';
-
+-- Up to p_wanted tenants with a due job, after p_after and up to p_until, and the due time and ID of the first job of
+-- each. Gives up after p_most_idle tenants that have no due job.
 -- Lists the tenants in (p_after, p_until] that have a due job in the lane. This is a skip scan: one index probe leads
 -- from each tenant to the first job of the next, however many jobs they have. A tenant whose first job is not due
 -- counts as "idle", and the search gives up after p_most_idle of those.
@@ -120,10 +120,7 @@ begin
 end
 $$;
 
-comment on function mdm._turns_up_to(mdm._claim_lane, uuid, uuid, int, int, mdm._horizon) is
-  'Up to p_wanted tenants with a due job, after p_after and up to p_until, and the due time and ID of the first job of '
-  'each. Gives up after p_most_idle tenants that have no due job. Private.';
-
+-- Like _next_turns, but it gives up after p_most_idle tenants without a due job, unless that is NULL.
 -- Goes once round the circle of tenants: from the tenant after p_after up to the last turn, and then from the first
 -- turn up to p_after. It stops early once it has p_wanted tenants. o_saw_all says that it completed the circle.
 create or replace function mdm._turns_of_round(
@@ -173,9 +170,8 @@ begin
 end
 $$;
 
-comment on function mdm._turns_of_round(mdm._claim_lane, uuid, int, boolean, int) is
-  'Like _next_turns, but it gives up after p_most_idle tenants without a due job, unless that is NULL. Private.';
-
+-- Up to p_wanted of the next tenants with a due job in a lane; the times of those jobs, and their IDs if known; where
+-- the search ended; and whether it went all the way round.
 -- Finds the next tenants with due jobs. There are three methods, which give the same answer at different costs:
 --   1. Step from tenant to tenant. This is the cheapest while most tenants with pending jobs have a due one.
 --   2. After c_most_idle tenants without a due job, read the lane's due jobs and group them by tenant.
@@ -231,10 +227,7 @@ begin
 end
 $$;
 
-comment on function mdm._next_turns(mdm._claim_lane, uuid, int, boolean) is
-  'Up to p_wanted of the next tenants with a due job in a lane; the times of those jobs, and their IDs if known; '
-  'where the search ended; and whether it went all the way round. Private.';
-
+-- Like _next_turns, for a claim that has a lane for each of its tenants.
 -- A claim that names its tenants needs no search, because it has a lane for each tenant with a due job. This sorts
 -- those lanes into the order of their turns, starting with the tenant after p_after.
 create or replace function mdm._turns_of_lanes(
@@ -258,9 +251,7 @@ begin
 end
 $$;
 
-comment on function mdm._turns_of_lanes(mdm._claim_lane[], uuid) is
-  'Like _next_turns, for a claim that has a lane for each of its tenants. Private.';
-
+-- Locks up to p_limit jobs of these tenants, in turn. Also returns the tenant that went last.
 -- Locks up to p_limit jobs, divided among the tenants in p_turns, and takes each tenant's oldest jobs. If these are all
 -- the tenants with due jobs (p_are_all), each pass of the loop gives every tenant an equal share (v_each), and a
 -- remainder goes to the next tenants in order, one job each. A tenant that has too few jobs for its share drops out,
@@ -356,9 +347,8 @@ begin
 end
 $$;
 
-comment on function mdm._take_turns(mdm._claim_lane, uuid[], timestamptz[], bigint[], boolean, int, bigint[], jsonb) is
-  'Locks up to p_limit jobs of these tenants, in turn. Also returns the tenant that went last. Private.';
-
+-- Locks up to p_limit jobs of the tenants after p_after, in turn. Also returns the tenant after which the next claim
+-- continues, and whether it went round all tenants without finding enough jobs.
 -- Searches for the next tenants and locks their jobs. If that gives too few jobs, as when other claims have locked some
 -- of them, it searches again, up to c_most_searches times in all.
 create or replace function mdm._lock_in_searched_turns(
@@ -399,10 +389,8 @@ begin
 end
 $$;
 
-comment on function mdm._lock_in_searched_turns(mdm._claim_lane[], uuid, int, bigint[], jsonb, boolean) is
-  'Locks up to p_limit jobs of the tenants after p_after, in turn. Also returns the tenant after which the next claim '
-  'continues, and whether it went round all tenants without finding enough jobs. Private.';
-
+-- Like _lock_in_searched_turns, but locks nothing and returns NULL if the lane has many due jobs, or any that were
+-- enqueued before the kind was fair.
 -- This is for a lane whose tenants are held back by a limit. Their jobs are parked, and are woken only as slots or
 -- tokens become free. So most tenants have no due job, and the others have one or two. A search from tenant to tenant
 -- would step over many idle tenants, and would have to start again whenever another claim had locked the jobs that it
@@ -458,10 +446,8 @@ begin
 end
 $$;
 
-comment on function mdm._lock_in_sorted_turns(mdm._claim_lane, uuid, int, bigint[], jsonb) is
-  'Like _lock_in_searched_turns, but locks nothing and returns NULL if the lane has many due jobs, or any that were '
-  'enqueued before the kind was fair. Private.';
-
+-- Like _lock_oldest, but the tenants take turns. io_last_turns has the tenant that each lane served last, as {name of a
+-- setting: tenant}, for _remember_turns to store.
 -- Locks up to p_limit jobs of a fair kind, with its tenants taking turns. p_lanes all have the same kind and priority:
 -- either one lane for all tenants, or one for each tenant that the claim names. The turns continue after the tenant
 -- that this claim served last, or else after the tenant that this session served last. A new session starts at a random
@@ -539,10 +525,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_round_robin(mdm._claim_lane[], int, bigint[], jsonb, jsonb) is
-  'Like _lock_oldest, but the tenants take turns. io_last_turns has the tenant that each lane served last, as {name of '
-  'a setting: tenant}, for _remember_turns to store. Private.';
-
+-- Stores the last tenant of each fair lane in the session.
 create or replace function mdm._remember_turns(p_last_turns jsonb)
 returns void
 language plpgsql
@@ -551,5 +534,3 @@ begin
   perform set_config(t.key, t.value, false) from jsonb_each_text(p_last_turns) t;
 end
 $$;
-
-comment on function mdm._remember_turns(jsonb) is 'Stores the last tenant of each fair lane in the session. Private.';

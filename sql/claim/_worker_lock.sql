@@ -6,6 +6,7 @@
 -- Any login can take any advisory lock, and could stall a worker that way. So _try_lock_worker and _await_claims ignore
 -- the holders that have no privilege to call claim_job.
 
+-- The first key of the advisory lock on a worker's ID.
 create or replace function mdm._worker_lock_class()
 returns int
 language sql
@@ -15,8 +16,7 @@ as $$
   select 1835298147;  -- mdmc in ASCII
 $$;
 
-comment on function mdm._worker_lock_class() is 'The first key of the advisory lock on a worker''s ID. Private.';
-
+-- Takes the shared lock on a worker's ID. Returns false while release_claims has the exclusive one.
 create or replace function mdm._try_lock_worker(p_worker_id text)
 returns boolean
 language plpgsql
@@ -33,9 +33,8 @@ begin
 end
 $$;
 
-comment on function mdm._try_lock_worker(text) is
-  'Takes the shared lock on a worker''s ID. Returns false while release_claims has the exclusive one. Private.';
-
+-- Waits for the end of a worker's claims that are in progress. Takes the exclusive lock on its ID, unless a later claim
+-- has begun meanwhile.
 -- Waits until the claims that held the lock at the start have ended. Later claims are not waited for: the claims of
 -- several sessions can overlap without end, so the lock may never be free. This polls, because a blocking lock request
 -- would also wait for a login that has taken the lock without the privilege to call claim_job.
@@ -60,7 +59,3 @@ begin
   end loop;
 end
 $$;
-
-comment on function mdm._await_claims(text) is
-  'Waits for the end of a worker''s claims that are in progress. Takes the exclusive lock on its ID, unless a later '
-  'claim has begun meanwhile. Private.';

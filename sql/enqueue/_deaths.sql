@@ -2,6 +2,7 @@
 -- Every way to die calls _record_deaths, in the transaction that ends the job. Writes aa_job, aa_audit_log and
 -- aa_job_refused_reaction.
 
+-- Returns the key in a reaction's context that has the ID of the dead job.
 create or replace function mdm._reaction_mark()
 returns text
 language sql
@@ -11,9 +12,7 @@ as $$
   select 'reaction_to';
 $$;
 
-comment on function mdm._reaction_mark() is
-  'Returns the key in a reaction''s context that has the ID of the dead job. Private.';
-
+-- Returns a payload of up to 1 MiB as it is, and of a larger one only the top-level values of up to 1 KiB.
 -- Redacting a huge payload could outlast a statement timeout, and the death would never be recorded. Its small values
 -- are enough to say what the job was about.
 create or replace function mdm._shortened_payload(p_payload jsonb)
@@ -40,9 +39,7 @@ begin
 end
 $$;
 
-comment on function mdm._shortened_payload(jsonb) is
-  'Returns a payload of up to 1 MiB as it is, and of a larger one only the top-level values of up to 1 KiB. Private.';
-
+-- Returns the reaction to the death of a job, as an element for enqueue_jobs.
 create or replace function mdm._reaction_to(p_job_id bigint, p_cause text)
 returns jsonb
 language plpgsql
@@ -71,9 +68,7 @@ begin
 end
 $$;
 
-comment on function mdm._reaction_to(bigint, text) is
-  'Returns the reaction to the death of a job, as an element for enqueue_jobs. Private.';
-
+-- Enqueues the reactions to these dead jobs, and keeps those that are refused for _retry_reactions.
 -- A reaction that is refused, as by a disabled kind, must keep neither its death nor other reactions from being
 -- recorded, so it is saved for a retry. They are tried together first, because each try is a subtransaction.
 create or replace function mdm._enqueue_reactions(p_job_ids bigint[], p_cause text, p_actor_principal_id uuid)
@@ -100,9 +95,7 @@ exception
 end
 $$;
 
-comment on function mdm._enqueue_reactions(bigint[], text, uuid) is
-  'Enqueues the reactions to these dead jobs, and keeps those that are refused for _retry_reactions. Private.';
-
+-- Enqueues up to p_limit refused reactions of each kind, and returns whether to call it again.
 -- The current on_death counts, so that correcting a misspelled name delivers the reactions, and removing it drops them.
 create or replace function mdm._retry_reactions(p_limit int)
 returns boolean
@@ -151,9 +144,8 @@ begin
 end
 $$;
 
-comment on function mdm._retry_reactions(int) is
-  'Enqueues up to p_limit refused reactions of each kind, and returns whether to call it again. Private.';
-
+-- Audits the jobs that this transaction has just dead-lettered or expired, tells their parents and enqueues their
+-- reactions. p_cause is error, crash or expired.
 -- A reaction's own death gets no reaction, or a kind that names itself would fill the queue.
 create or replace function mdm._record_deaths(p_job_ids bigint[], p_cause text, p_actor_principal_id uuid)
 returns void
@@ -193,10 +185,7 @@ begin
 end
 $$;
 
-comment on function mdm._record_deaths(bigint[], text, uuid) is
-  'Audits the jobs that this transaction has just dead-lettered or expired, tells their parents and enqueues their '
-  'reactions. p_cause is error, crash or expired. Private.';
-
+-- Enqueues the reactions to jobs that are being cancelled or discarded, if their kinds ask for one.
 -- Pass only jobs that were unfinished, or had stopped for a repair and so were expected to go on. Any other dead job
 -- has had its reaction.
 create or replace function mdm._react_to_cancel(p_job_ids bigint[], p_actor_principal_id uuid)
@@ -221,6 +210,3 @@ begin
   end loop;
 end
 $$;
-
-comment on function mdm._react_to_cancel(bigint[], uuid) is
-  'Enqueues the reactions to jobs that are being cancelled or discarded, if their kinds ask for one. Private.';

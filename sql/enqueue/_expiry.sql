@@ -3,6 +3,7 @@
 -- they lock, and _expire_overdue finds the jobs that no claim reaches. Waits for no job. Writes aa_job and
 -- aa_job_expiry.
 
+-- Returns when a job with this expires_after expires; NULL if it has started or ended.
 -- A claim sets claimed_together. A replay clears it, except in a workflow, and so does a worker that returns a first
 -- lease unused. attempts and lease_no would not do: a recovery can reset both. A batch's callback is due so late that
 -- it cannot expire while it waits. Inlined.
@@ -18,9 +19,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._deadline(mdm.aa_job, interval, timestamptz) is
-  'Returns when a job with this expires_after expires; NULL if it has started or ended. Private.';
-
+-- Returns when each of these jobs expires; NULL = never.
 create or replace function mdm._expiries(p_job_ids bigint[])
 returns table (id bigint, expires_at timestamptz)
 language sql
@@ -36,8 +35,7 @@ as $$
   where j.id = any (p_job_ids);
 $$;
 
-comment on function mdm._expiries(bigint[]) is 'Returns when each of these jobs expires; NULL = never. Private.';
-
+-- Sets mdm.claim_expiries for the jobs that a claim is about to return.
 -- A worker may hold a job for a while before it starts it, so it has to know the deadline.
 create or replace function mdm._report_expiries(p_job_ids bigint[])
 returns void
@@ -53,9 +51,8 @@ begin
 end
 $$;
 
-comment on function mdm._report_expiries(bigint[]) is
-  'Sets mdm.claim_expiries for the jobs that a claim is about to return. Private.';
-
+-- Cancels those of the locked jobs that had expired at p_now, or retires them if they are superseded. Returns their
+-- ids.
 create or replace function mdm._expire_locked(p_job_ids bigint[], p_now timestamptz)
 returns bigint[]
 language plpgsql
@@ -100,10 +97,7 @@ begin
 end
 $$;
 
-comment on function mdm._expire_locked(bigint[], timestamptz) is
-  'Cancels those of the locked jobs that had expired at p_now, or retires them if they are superseded. Returns their '
-  'ids. Private.';
-
+-- Returns when maintenance has to look at a job of aa_job_expiry next; NULL if it has started or ended.
 -- Nothing tells aa_job_expiry when a batch closes, or when a job comes back unstarted. A callback that still waits has
 -- at least its whole time left. The time is never in the past, where a scan may no longer look.
 create or replace function mdm._expiry_check_at(p_job mdm.aa_job, p_expires_after interval, p_first_due_at timestamptz)
@@ -119,9 +113,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._expiry_check_at(mdm.aa_job, interval, timestamptz) is
-  'Returns when maintenance has to look at a job of aa_job_expiry next; NULL if it has started or ended. Private.';
-
+-- Sets when maintenance looks at those of the jobs that are in aa_job_expiry.
 create or replace function mdm._plan_expiry_checks(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -141,9 +133,7 @@ begin
 end
 $$;
 
-comment on function mdm._plan_expiry_checks(bigint[]) is
-  'Sets when maintenance looks at those of the jobs that are in aa_job_expiry. Private.';
-
+-- Makes a locked job's expiry count from the due time that a user has just given it.
 create or replace function mdm._restart_expiry(p_job_id bigint)
 returns void
 language plpgsql
@@ -158,9 +148,7 @@ begin
 end
 $$;
 
-comment on function mdm._restart_expiry(bigint) is
-  'Makes a locked job''s expiry count from the due time that a user has just given it. Private.';
-
+-- Saves the first due time of those of the locked running jobs that can expire, before they are postponed.
 -- A worker that postpones a job again and again, as for a rate limit of its own, must not put off its expiry.
 create or replace function mdm._keep_deadlines(p_job_ids bigint[])
 returns void
@@ -180,9 +168,7 @@ begin
 end
 $$;
 
-comment on function mdm._keep_deadlines(bigint[]) is
-  'Saves the first due time of those of the locked running jobs that can expire, before they are postponed. Private.';
-
+-- Gives new or locked jobs their own expiry. Elements with a NULL are skipped.
 create or replace function mdm._set_expiries(p_job_ids bigint[], p_expiries interval[])
 returns void
 language plpgsql
@@ -207,9 +193,7 @@ begin
 end
 $$;
 
-comment on function mdm._set_expiries(bigint[], interval[]) is
-  'Gives new or locked jobs their own expiry. Elements with a NULL are skipped. Private.';
-
+-- Cancels up to p_limit jobs that had expired at p_now, skipping locked ones.
 create or replace function mdm._expire_overdue(
   p_limit int,
   p_now timestamptz,
@@ -272,6 +256,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._expire_overdue(int, timestamptz) is
-  'Cancels up to p_limit jobs that had expired at p_now, skipping locked ones. Private.';

@@ -1,5 +1,6 @@
 -- Idempotency keys. The jobs that share a key are its generations, numbered by key_no. Only the newest may run.
 
+-- Returns whether a job has ever waited or given way.
 -- An update must not be merged into a job that resumes from where it stopped. A workflow would keep the outcomes that
 -- it got for its old payload, and a job that has given way would not return to the rows that it has handled.
 create or replace function mdm._is_half_done(p_job_id bigint)
@@ -16,8 +17,7 @@ begin
 end
 $$;
 
-comment on function mdm._is_half_done(bigint) is 'Returns whether a job has ever waited or given way. Private.';
-
+-- Returns whether a job has just given way, is the oldest unfinished generation of its key, and has not been overtaken.
 -- A job that is pending because it gave way goes on beside a newer job. Otherwise frequent requests would keep every
 -- generation from reaching its end. But only the oldest does so, or half-done generations would pile up. Nor does
 -- it once the newest has overtaken it, by ending or by taking their lock key, because it would overwrite newer work.
@@ -67,10 +67,7 @@ begin
 end
 $$;
 
-comment on function mdm._resumes_beside_newer(bigint, bigint) is
-  'Returns whether a job has just given way, is the oldest unfinished generation of its key, and has not been '
-  'overtaken. Private.';
-
+-- Marks the locked jobs whose key has a newer generation as done, and returns their ids.
 -- Marks jobs done, with an audit row and the note "superseded by <id>", if their key has a newer generation: that job
 -- will do the work, with the newer payload. The caller has locked the rows. One query checks them all, because claims
 -- call this. A workflow goes on beside the newer job, as a running job does.
@@ -130,9 +127,8 @@ begin
 end
 $$;
 
-comment on function mdm._retire_superseded(bigint[], uuid) is
-  'Marks the locked jobs whose key has a newer generation as done, and returns their ids. Private.';
-
+-- Updates a job if it is still pending and the newest with its key. Otherwise returns false and leaves nothing locked,
+-- except a job that it has cancelled as expired.
 -- Updates a pending job. NULL keeps the stored value, and available_at changes only before the first attempt. A parked
 -- job is unparked, so that the next claim checks its lock key and limits again.
 --
@@ -217,10 +213,7 @@ exception
 end
 $$;
 
-comment on function mdm._update_pending(bigint, jsonb, int, timestamptz, int, jsonb, text, uuid) is
-  'Updates a job if it is still pending and the newest with its key. Otherwise returns false and leaves nothing '
-  'locked, except a job that it has cancelled as expired. Private.';
-
+-- Returns the new start of a debounced job, at most p_max_wait after its first enqueue. NULL stays NULL.
 create or replace function mdm._capped_start(p_job_id bigint, p_available_at timestamptz, p_max_wait interval)
 returns timestamptz
 language sql
@@ -235,9 +228,7 @@ as $$
     and p_available_at is not null;
 $$;
 
-comment on function mdm._capped_start(bigint, timestamptz, interval) is
-  'Returns the new start of a debounced job, at most p_max_wait after its first enqueue. NULL stays NULL. Private.';
-
+-- Waits for a job's lock, and cancels the job if it has expired. Otherwise leaves nothing locked.
 -- Cancels a job that was seen to have expired. If a claim or an update has got to it first, the subtransaction gives
 -- the lock up again, as in _update_pending.
 create or replace function mdm._expire_if_overdue(p_job_id bigint)
@@ -257,9 +248,8 @@ exception
 end
 $$;
 
-comment on function mdm._expire_if_overdue(bigint) is
-  'Waits for a job''s lock, and cancels the job if it has expired. Otherwise leaves nothing locked. Private.';
-
+-- Returns the unfinished job of a job's workflow, or cancels it if it has expired. If none is left, returns NULL and
+-- holds off a replay.
 -- Decides on_conflict ignore_while_unfinished. A key's work goes on if its newest job has continued in another one, or
 -- has stopped for a repair. A job that has expired will never run, so it is cancelled here if nobody has done that yet.
 --
@@ -293,10 +283,8 @@ begin
 end
 $$;
 
-comment on function mdm._lock_if_finished(bigint) is
-  'Returns the unfinished job of a job''s workflow, or cancels it if it has expired. If none is left, returns NULL '
-  'and holds off a replay. Private.';
-
+-- Enqueues a validated job that has an idempotency key, with the id p_new_id unless that is NULL. The outcome is
+-- inserted, existing or updated.
 -- Finds the newest job with the key, and returns it, updates it or inserts the next generation. After losing a race
 -- against another producer, a claim or a purge, it tries again with a new snapshot.
 create or replace function mdm._enqueue_keyed(
@@ -385,11 +373,7 @@ begin
 end
 $$;
 
-comment on function mdm._enqueue_keyed(
-  text, jsonb, uuid, text, text, int, timestamptz, int, jsonb, text, uuid, bigint, timestamptz, interval) is
-  'Enqueues a validated job that has an idempotency key, with the id p_new_id unless that is NULL. The outcome is '
-  'inserted, existing or updated. Private.';
-
+-- Returns an ascending id for each job of a list that has idempotency keys, and NULL for any other list.
 -- enqueue_jobs inserts the jobs with idempotency keys last, and sorted. The jobs of a lock key must follow the caller's
 -- order all the same, so their ids are drawn beforehand, and they share one available_at.
 create or replace function mdm._draw_job_ids(p_jobs mdm._job_request[])
@@ -403,6 +387,3 @@ begin
   return null;
 end
 $$;
-
-comment on function mdm._draw_job_ids(mdm._job_request[]) is
-  'Returns an ascending id for each job of a list that has idempotency keys, and NULL for any other list. Private.';

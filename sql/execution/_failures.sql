@@ -1,6 +1,8 @@
 -- Decides what becomes of a job whose run has failed: a retry, the dead letter queue, or being superseded by a newer
 -- job. fail_job and fail_jobs lock the jobs, and then call _fail_locked.
 
+-- Retries, dead-letters or supersedes locked running jobs. The ids are ascending, and the other arrays have one element
+-- for each.
 -- Records the errors, and then gives each job the first outcome that applies:
 --   - It is marked done, if a newer job with its idempotency key supersedes it.
 --   - It is released without using an attempt, if a failover interrupted the run, the error is retryable, and the job
@@ -113,7 +115,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._fail_locked(bigint[], text[], boolean[], interval[], uuid) is
-  'Retries, dead-letters or supersedes locked running jobs. The ids are ascending, and the other arrays have one '
-  'element for each. Private.';

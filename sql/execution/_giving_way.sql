@@ -9,6 +9,7 @@
 -- Rejected: refunding the job's token when it gives way. Another job could take that token, and then more jobs would
 -- begin than the rate allows.
 
+-- The rates from which a claim takes a token for this job.
 create or replace function mdm._rates_of_job(p_job_id bigint)
 returns table (job_kinds text[], scope text, per_second double precision)
 language sql
@@ -21,8 +22,8 @@ as $$
   where r.o_per_second is not null;
 $$;
 
-comment on function mdm._rates_of_job(bigint) is 'The rates from which a claim takes a token for this job. Private.';
-
+-- Whether any rate of a job allows less than one job in ten seconds, so that the job could not resume soon after giving
+-- way.
 create or replace function mdm._has_slow_rate(p_job_id bigint)
 returns boolean
 language plpgsql
@@ -36,10 +37,8 @@ begin
 end
 $$;
 
-comment on function mdm._has_slow_rate(bigint) is
-  'Whether any rate of a job allows less than one job in ten seconds, so that the job could not resume soon after '
-  'giving way. Private.';
-
+-- The concurrency limits that cover this job and allow only one running job, either for all tenants together (scope
+-- kind) or for its tenant (scope tenant).
 -- The planner inlines this function.
 create or replace function mdm._limits_of_one(p_job mdm.aa_job)
 returns table (job_kinds text[], scope text)
@@ -54,10 +53,9 @@ as $$
   where s.max_running = 1;
 $$;
 
-comment on function mdm._limits_of_one(mdm.aa_job) is
-  'The concurrency limits that cover this job and allow only one running job, either for all tenants together (scope '
-  'kind) or for its tenant (scope tenant). Private.';
-
+-- The earliest due time of the jobs of p_job_kind that could take the slot of p_job: those with its priority that are
+-- due, or parked (taken out of the queue until a lock key or limit is free). If p_scope is tenant, only jobs of the
+-- same tenant count. NULL = there is none.
 create or replace function mdm._first_follower_at(p_job mdm.aa_job, p_job_kind text, p_scope text)
 returns timestamptz
 language plpgsql
@@ -90,11 +88,8 @@ begin
 end
 $$;
 
-comment on function mdm._first_follower_at(mdm.aa_job, text, text) is
-  'The earliest due time of the jobs of p_job_kind that could take the slot of p_job: those with its priority that are '
-  'due, or parked (taken out of the queue until a lock key or limit is free). If p_scope is tenant, only jobs of the '
-  'same tenant count. NULL = there is none. Private.';
-
+-- Whether a running job that gave way could resume soon under its rates, and would stay first in line for any
+-- concurrency limit of one.
 -- Under a concurrency limit of one, the next job must not begin while this job is half done. Giving this job an earlier
 -- due time ensures that only if the slot always goes to the job that is due first. In the cases below it may not, so
 -- the job keeps its worker.
@@ -131,10 +126,7 @@ begin
 end
 $$;
 
-comment on function mdm._may_give_way(mdm.aa_job) is
-  'Whether a running job that gave way could resume soon under its rates, and would stay first in line for any '
-  'concurrency limit of one. Private.';
-
+-- Returns the due time with which a running job returns to the queue when it gives way.
 -- A job that gives way normally becomes due now. Long jobs then take turns, and the time that the job has run does not
 -- count as a long wait in the queue. But it gets an earlier time if it needs one to stay ahead of the jobs that would
 -- take its lock key, or the slot of a concurrency limit of one.
@@ -165,6 +157,3 @@ begin
       cross join mdm.aa_job_kind n))));
 end
 $$;
-
-comment on function mdm._due_time_after_yield(bigint) is
-  'Returns the due time with which a running job returns to the queue when it gives way. Private.';

@@ -2,6 +2,7 @@
 -- announcing itself, and its database sessions have ended. report_sessions records those sessions. A worker that does
 -- not call it never counts as gone.
 
+-- Returns how long a runner and its job must be silent before the job is recovered early.
 create or replace function mdm._gone_after()
 returns interval
 language sql
@@ -11,9 +12,8 @@ as $$
   select interval '1 minute';
 $$;
 
-comment on function mdm._gone_after() is
-  'Returns how long a runner and its job must be silent before the job is recovered early. Private.';
-
+-- Returns the longest time that may pass between two announcements of a runner for it to count as connected without a
+-- break.
 create or replace function mdm._longest_report_gap()
 returns interval
 language sql
@@ -23,10 +23,8 @@ as $$
   select interval '15 seconds';
 $$;
 
-comment on function mdm._longest_report_gap() is
-  'Returns the longest time that may pass between two announcements of a runner for it to count as connected without a '
-  'break. Private.';
-
+-- Returns the runners whose sessions have all ended, and from when each counts as gone if it has a witness. For a
+-- runner that was stopping, stopped_at is when it would have released its jobs.
 -- A runner is gone if it is silent and its sessions have ended. A frozen runner is silent too, but keeps its sessions.
 -- A live runner can also lose its sessions, so further conditions rule out these cases:
 --
@@ -93,10 +91,8 @@ exception
 end
 $$;
 
-comment on function mdm._disconnected_runners() is
-  'Returns the runners whose sessions have all ended, and from when each counts as gone if it has a witness. For a '
-  'runner that was stopping, stopped_at is when it would have released its jobs. Private.';
-
+-- Returns the silent runners whose sessions have all ended, and whether each was stopping and would have released its
+-- jobs by now.
 create or replace function mdm._gone_runners()
 returns table (runner_id text, has_stopped boolean)
 language sql
@@ -107,10 +103,8 @@ as $$
     and not d.needs_witness;
 $$;
 
-comment on function mdm._gone_runners() is
-  'Returns the silent runners whose sessions have all ended, and whether each was stopping and would have released '
-  'its jobs by now. Private.';
-
+-- Returns whether a job whose runner is gone may be recovered before its stale_ttl is over. A kind opts out with a
+-- stale_ttl above the default, unless it is idempotent.
 -- A runner that is only cut off from the database looks the same as a dead one, but its handlers keep running. So two
 -- sorts of job wait for their stale_ttl: those that must not overlap with another (they have a lock key, or a
 -- concurrency limit of one), and those that must not run again (they are on their last attempt, or are Celery tasks).
@@ -150,10 +144,8 @@ begin
 end
 $$;
 
-comment on function mdm._may_recover_early(mdm.aa_job, mdm.aa_job_kind, boolean) is
-  'Returns whether a job whose runner is gone may be recovered before its stale_ttl is over. A kind opts out with a '
-  'stale_ttl above the default, unless it is idempotent. Private.';
-
+-- Like _recover_locked, but releases the jobs of p_stopped_runners without using an attempt, as those runners would
+-- have done themselves.
 create or replace function mdm._recover_or_release(p_job_ids bigint[], p_together bigint[], p_stopped_runners text[])
 returns table (job_id bigint, outcome text)
 language plpgsql
@@ -175,7 +167,3 @@ begin
   return query select j.id, j.status::text from mdm.aa_job j where j.id = any (v_released);
 end
 $$;
-
-comment on function mdm._recover_or_release(bigint[], bigint[], text[]) is
-  'Like _recover_locked, but releases the jobs of p_stopped_runners without using an attempt, as those runners would '
-  'have done themselves. Private.';

@@ -9,6 +9,7 @@
 -- Rejected: calling yield_job and claim_job, and looking whether the long job comes back. While its handler has a chunk
 -- open, a claim skips that job as locked, so any other job would seem to go first.
 
+-- The lanes of these kinds and tenants (NULL = all) for a trial that ends at p_last_priority.
 -- Leaves out the kinds that have no free slot or token. The trial would find that out too, but only after locking their
 -- limits, which the claims of other workers would then have to skip.
 create or replace function mdm._lanes_to_try(p_kinds text[], p_tenant_ids uuid[], p_last_priority int)
@@ -29,9 +30,7 @@ begin
 end
 $$;
 
-comment on function mdm._lanes_to_try(text[], uuid[], int) is
-  'The lanes of these kinds and tenants (NULL = all) for a trial that ends at p_last_priority. Private.';
-
+-- Parks those of the due jobs that are still blocked, as a claim for these kinds would.
 -- p_ids must include the jobs that the trial has admitted, because the others may be blocked only by those.
 create or replace function mdm._park_blocked_jobs(p_ids bigint[], p_kinds text[])
 returns void
@@ -54,9 +53,9 @@ begin
 end
 $$;
 
-comment on function mdm._park_blocked_jobs(bigint[], text[]) is
-  'Parks those of the due jobs that are still blocked, as a claim for these kinds would. Private.';
-
+-- The next two jobs up to a priority that a claim for these kinds and tenants (NULL = all) would start. If p_yielding
+-- is not NULL, that running job is taken to give way first, and the result is NULL if it is locked or lost. Parks
+-- blocked jobs, and cancels expired ones.
 -- Asks for two jobs, because in a fair kind the first may belong to the long job's own tenant, and would then hide the
 -- other tenants.
 create or replace function mdm._try_claim(
@@ -130,11 +129,7 @@ begin
 end
 $$;
 
-comment on function mdm._try_claim(text[], uuid[], int, mdm.aa_job) is
-  'The next two jobs up to a priority that a claim for these kinds and tenants (NULL = all) would start. If p_yielding '
-  'is not NULL, that running job is taken to give way first, and the result is NULL if it is locked or lost. Parks '
-  'blocked jobs, and cancels expired ones. Private.';
-
+-- Whether a job's kind is paused, or the job lacks a token in any of these scopes (kind, tenant).
 -- No free slot or lock key would let such a job start. Unlike a trial, this finds that out without writing.
 create or replace function mdm._is_paused_or_throttled(p_job_id bigint, p_scopes text[])
 returns boolean
@@ -154,9 +149,8 @@ begin
 end
 $$;
 
-comment on function mdm._is_paused_or_throttled(bigint, text[]) is
-  'Whether a job''s kind is paused, or the job lacks a token in any of these scopes (kind, tenant). Private.';
-
+-- The first jobs that may be waiting for the lock key or slots of a running job. p_only_ready leaves out those that are
+-- paused or throttled.
 -- A trial in which a job gives way is expensive, and can only find more if one of these jobs would go before it. The
 -- last job that is read from a queue stands for those behind it, so it is left out only for a reason that they share.
 create or replace function mdm._jobs_held_up_by(p_job mdm.aa_job, p_tenant_ids uuid[], p_only_ready boolean)
@@ -195,10 +189,8 @@ begin
 end
 $$;
 
-comment on function mdm._jobs_held_up_by(mdm.aa_job, uuid[], boolean) is
-  'The first jobs that may be waiting for the lock key or slots of a running job. p_only_ready leaves out those that '
-  'are paused or throttled. Private.';
-
+-- Whether any of the jobs p_ids that have one of these kinds would go before the running job p_job in the order of
+-- claims, if p_job gave way.
 create or replace function mdm._would_be_overtaken(p_job mdm.aa_job, p_ids bigint[], p_kinds text[])
 returns boolean
 language plpgsql
@@ -225,7 +217,3 @@ begin
   return false;
 end
 $$;
-
-comment on function mdm._would_be_overtaken(mdm.aa_job, bigint[], text[]) is
-  'Whether any of the jobs p_ids that have one of these kinds would go before the running job p_job in the order of '
-  'claims, if p_job gave way. Private.';

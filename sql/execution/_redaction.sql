@@ -1,6 +1,7 @@
 -- Keeps secrets out of the errors that are stored with a job. The secrets are the values under the JSON keys that the
 -- job's kind lists in its setting redact.
 
+-- Returns the strings and numbers under p_keys, at any depth, longest first.
 -- Finds the values that _redact hides in a JSON document. The longest come first, because a shorter value may be part
 -- of a longer one, and replacing it first would leave the rest of the longer one readable.
 create or replace function mdm._redacted_values(p_value jsonb, p_keys text[])
@@ -23,9 +24,7 @@ as $$
     order by length(s.text) desc);
 $$;
 
-comment on function mdm._redacted_values(jsonb, text[]) is
-  'Returns the strings and numbers under p_keys, at any depth, longest first. Private.';
-
+-- Returns an error, traceback or note of a job without the values that its kind redacts.
 -- An error may quote a value in any form, so two rules apply. First, the lines in which PostgreSQL and SQLAlchemy list
 -- rows and parameters are dropped, with all that follows them up to the next exception of a traceback. Second, each
 -- secret value is replaced in the remaining text. The secrets are collected from everything that a run receives: the
@@ -88,9 +87,7 @@ begin
 end
 $$;
 
-comment on function mdm._redact_error(bigint, text) is
-  'Returns an error, traceback or note of a job without the values that its kind redacts. Private.';
-
+-- Returns the progress of a job without the redacted values in its note.
 create or replace function mdm._redact_progress(p_job_id bigint, p_progress jsonb)
 returns jsonb
 language sql
@@ -103,6 +100,3 @@ as $$
     else p_progress
   end;
 $$;
-
-comment on function mdm._redact_progress(bigint, jsonb) is
-  'Returns the progress of a job without the redacted values in its note. Private.';

@@ -1,5 +1,6 @@
 -- Releasing running jobs: returning them to the queue without using an attempt.
 
+-- Returns p_delay limited to between 0 and p_max_delay, or NULL for NULL.
 -- Limits a requested delay to the range from 0 to the kind's maximum. The CASE keeps NULL, which GREATEST would turn
 -- into 0.
 create or replace function mdm._clamp_delay(p_delay interval, p_max_delay interval)
@@ -15,9 +16,9 @@ as $$
   end;
 $$;
 
-comment on function mdm._clamp_delay(interval, interval) is
-  'Returns p_delay limited to between 0 and p_max_delay, or NULL for NULL. Private.';
-
+-- Releases locked running jobs. The ids are ascending, with one delay each; with a NULL delay the job keeps its
+-- position in the queue. With p_is_unstarted, no handler ran under these leases, so the tokens that the jobs took from
+-- rate limits are refunded.
 -- Makes locked running jobs pending and refunds their attempt. A job that a newer job with the same idempotency key
 -- supersedes is marked done instead.
 --
@@ -78,11 +79,8 @@ begin
 end
 $$;
 
-comment on function mdm._release_locked(bigint[], interval[], text, boolean) is
-  'Releases locked running jobs. The ids are ascending, with one delay each; with a NULL delay the job keeps its '
-  'position in the queue. With p_is_unstarted, no handler ran under these leases, so the tokens that the jobs took '
-  'from rate limits are refunded. Private.';
-
+-- Returns those of these running jobs that are isolated (run_alone) while their worker also has another isolated job;
+-- NULL = none.
 create or replace function mdm._isolated_beside_another(p_job_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -101,10 +99,7 @@ begin
 end
 $$;
 
-comment on function mdm._isolated_beside_another(bigint[]) is
-  'Returns those of these running jobs that are isolated (run_alone) while their worker also has another isolated job; '
-  'NULL = none. Private.';
-
+-- Releases the jobs that are running under the given leases, and returns their ids.
 -- A worker that is already running an isolated job (run_alone) may release a second one unstarted. That job is
 -- postponed, or the same worker would claim it again at once. It is woken after two minutes, or sooner for a worker
 -- that is running no job suspected of causing crashes: see limits/_suspects.sql.
@@ -148,9 +143,8 @@ begin
 end
 $$;
 
-comment on function mdm._release_leased_many(bigint[], bigint[], interval[], boolean) is
-  'Releases the jobs that are running under the given leases, and returns their ids. Private.';
-
+-- Releases the running jobs of a worker, except p_known_ids and locked ones, and returns their ids. Jobs that were
+-- claimed after p_unstarted_after are released as not having started.
 -- The server may still be executing a claim of the worker, so this first waits for it.
 create or replace function mdm._release_unknown(p_worker_id text, p_known_ids bigint[], p_unstarted_after timestamptz)
 returns setof bigint
@@ -178,7 +172,3 @@ begin
   end loop;
 end
 $$;
-
-comment on function mdm._release_unknown(text, bigint[], timestamptz) is
-  'Releases the running jobs of a worker, except p_known_ids and locked ones, and returns their ids. Jobs that were '
-  'claimed after p_unstarted_after are released as not having started. Private.';

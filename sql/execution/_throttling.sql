@@ -18,6 +18,7 @@
 -- the outage had lasted. And during the outage, the delays would leave gaps between the cool-downs, which would silence
 -- the warning that no job gets through.
 
+-- Whether a cool-down covers those jobs of its kinds that have this tenant and lock key.
 -- The planner inlines this function.
 create or replace function mdm._is_in_scope(p_scope mdm.aa_job_cool_down, p_tenant_id uuid, p_lock_key text)
 returns boolean
@@ -29,9 +30,7 @@ as $$
     and (mdm._key_in_name(p_scope.limit_name) is null or mdm._key_in_name(p_scope.limit_name) = p_lock_key) is true;
 $$;
 
-comment on function mdm._is_in_scope(mdm.aa_job_cool_down, uuid, text) is
-  'Whether a cool-down covers those jobs of its kinds that have this tenant and lock key. Private.';
-
+-- A text that changes when a job uses an attempt, waits, saves a step or reports more progress.
 -- Runners save the step "progress" again with every outcome, even if it has not changed. So this uses the value of that
 -- step, and not the time at which it was saved.
 create or replace function mdm._progress_of(p_job mdm.aa_job)
@@ -51,9 +50,7 @@ begin
 end
 $$;
 
-comment on function mdm._progress_of(mdm.aa_job) is
-  'A text that changes when a job uses an attempt, waits, saves a step or reports more progress. Private.';
-
+-- Whether another job in the scope of a cool-down has been due since before p_since, and has not been tried.
 -- p_since is when p_job was last throttled. A job that is throttled gets a new due time. So if another job has been due
 -- since before p_since, it has not been tried since then, and p_job, which has run again, has overtaken it. Jobs that
 -- strict_order holds back do not count, because they could not start even if p_job were delayed.
@@ -93,9 +90,8 @@ begin
 end
 $$;
 
-comment on function mdm._has_overtaken(mdm.aa_job, mdm.aa_job_cool_down, timestamptz) is
-  'Whether another job in the scope of a cool-down has been due since before p_since, and has not been tried. Private.';
-
+-- Counts, up to 20, the jobs in the scope of a cool-down that have a delay of their own, and will probably each start
+-- another cool-down when they next run.
 create or replace function mdm._count_blamed_jobs(p_scope mdm.aa_job_cool_down)
 returns int
 language plpgsql
@@ -119,10 +115,7 @@ begin
 end
 $$;
 
-comment on function mdm._count_blamed_jobs(mdm.aa_job_cool_down) is
-  'Counts, up to 20, the jobs in the scope of a cool-down that have a delay of their own, and will probably each start '
-  'another cool-down when they next run. Private.';
-
+-- The time between two tokens of the slowest rate that covers a job, or NULL if none does.
 create or replace function mdm._token_interval(p_job_id bigint)
 returns interval
 language plpgsql
@@ -138,9 +131,7 @@ begin
 end
 $$;
 
-comment on function mdm._token_interval(bigint) is
-  'The time between two tokens of the slowest rate that covers a job, or NULL if none does. Private.';
-
+-- Fills in the counts and the delay in io_throttling, for a job that has been throttled again after p_previous.
 -- Applies the rules at the top of this file. Delays are multiples of p_length, and begin at the end of the cool-down.
 create or replace function mdm._judge_throttling(
   p_job mdm.aa_job,
@@ -198,11 +189,7 @@ begin
 end
 $$;
 
-comment on function mdm._judge_throttling(
-  mdm.aa_job, mdm.aa_job_refusal, mdm.aa_job_cool_down, interval, mdm.aa_job_refusal) is
-  'Fills in the counts and the delay in io_throttling, for a job that has been throttled again after p_previous. '
-  'Private.';
-
+-- Records that a locked job was throttled. Returns when the job's own delay ends, or NULL if it gets none.
 create or replace function mdm._record_throttling(p_job mdm.aa_job, p_cool_down mdm.aa_job_cool_down, p_length interval)
 returns timestamptz
 language plpgsql
@@ -239,9 +226,8 @@ begin
 end
 $$;
 
-comment on function mdm._record_throttling(mdm.aa_job, mdm.aa_job_cool_down, interval) is
-  'Records that a locked job was throttled. Returns when the job''s own delay ends, or NULL if it gets none. Private.';
-
+-- Releases a locked job, and delays it until p_delayed_until. If that is NULL, the job goes behind the jobs that are
+-- already due.
 -- The delay is set by a separate update, because _release_locked would cap it at the kind's max_delay, which may be
 -- shorter than the cool-down itself.
 create or replace function mdm._release_throttled(p_job mdm.aa_job, p_reason text, p_delayed_until timestamptz)
@@ -260,10 +246,8 @@ begin
 end
 $$;
 
-comment on function mdm._release_throttled(mdm.aa_job, text, timestamptz) is
-  'Releases a locked job, and delays it until p_delayed_until. If that is NULL, the job goes behind the jobs that are '
-  'already due. Private.';
-
+-- Releases a job that a provider has throttled, and starts a cool-down of its kind, tenant or key (p_scope). See
+-- start_cool_down.
 -- The throttled job goes behind the jobs that are already due, unless it gets a delay of its own.
 create or replace function mdm._throttle_job(
   p_job_id bigint,
@@ -306,7 +290,3 @@ begin
     'ends_in', date_part('epoch', v_cool_down.ends_at - clock_timestamp())));
 end
 $$;
-
-comment on function mdm._throttle_job(bigint, bigint, interval, text, text) is
-  'Releases a job that a provider has throttled, and starts a cool-down of its kind, tenant or key (p_scope). See '
-  'start_cool_down. Private.';

@@ -19,6 +19,7 @@
 --      ends, the horizon drops back to its start until the next survey.
 -- So a floor and the jobs must be read in the same snapshot, as a stable function does. These functions only read.
 
+-- The horizon in this snapshot. Its time is NULL before the first survey.
 -- Returns the horizon of the latest survey, lowered for the writers that it lists: the transactions that had written
 -- jobs and were still open at that time. Once a writer's jobs are visible, because it has committed or is the current
 -- transaction, they may be below the floors without a note. The horizon then drops to the earliest time and ID that
@@ -55,9 +56,7 @@ begin
 end
 $$;
 
-comment on function mdm._current_horizon() is
-  'The horizon in this snapshot. Its time is NULL before the first survey. Private.';
-
+-- The times from p_since on, and before p_before.
 -- Inlined, like the other functions in plain SQL here.
 create or replace function mdm._times_between(p_since timestamptz, p_before timestamptz)
 returns tstzmultirange
@@ -68,9 +67,7 @@ as $$
   select tstzmultirange(tstzrange(p_since, greatest(p_since, p_before)));
 $$;
 
-comment on function mdm._times_between(timestamptz, timestamptz) is
-  'The times from p_since on, and before p_before. Private.';
-
+-- The times from p_since on, without infinity.
 create or replace function mdm._times_since(p_since timestamptz)
 returns tstzmultirange
 language sql
@@ -80,8 +77,7 @@ as $$
   select tstzmultirange(tstzrange(p_since, 'infinity'));
 $$;
 
-comment on function mdm._times_since(timestamptz) is 'The times from p_since on, without infinity. Private.';
-
+-- The times up to and including p_until.
 create or replace function mdm._times_until(p_until timestamptz)
 returns tstzmultirange
 language sql
@@ -91,8 +87,7 @@ as $$
   select tstzmultirange(tstzrange('-infinity', p_until + interval '1 microsecond'));
 $$;
 
-comment on function mdm._times_until(timestamptz) is 'The times up to and including p_until. Private.';
-
+-- The ranges of a set of times, in order.
 -- Turns a set of times into rows, so that a lateral join can scan an index once for each range. "offset 0" makes the
 -- bounds plain values: under row-level security, PostgreSQL would not use lower() and upper() in an index condition.
 create or replace function mdm._ranges(p_times tstzmultirange)
@@ -104,8 +99,7 @@ as $$
   select lower(r.times), upper(r.times) from unnest(p_times) r (times) offset 0;
 $$;
 
-comment on function mdm._ranges(tstzmultirange) is 'The ranges of a set of times, in order. Private.';
-
+-- Adds the horizon and the notes of a line to its stored floors.
 -- Adds to each stored floor all times from the horizon on, and the ranges of the line's notes for that kind and
 -- priority. A lock key's first_id is lowered likewise. parked_times gets all of the resulting times too, because
 -- parking a job writes no note: any job that was ready may have been parked since the survey.
@@ -133,9 +127,7 @@ begin
 end
 $$;
 
-comment on function mdm._widen_floors(text, mdm._floor[], mdm._horizon) is
-  'Adds the horizon and the notes of a line to its stored floors. Private.';
-
+-- Like _floors_of, with no row for a line that has none. The caller checks that the horizon has floors.
 -- Reads a line's newest row of aa_job_floor. The stored floors can be used as they are, unless the horizon has dropped
 -- since they were measured or the line has notes. Then they are widened.
 --
@@ -166,9 +158,8 @@ as $$
   limit 1;
 $$;
 
-comment on function mdm._floors_in_force(text, mdm._horizon) is
-  'Like _floors_of, with no row for a line that has none. The caller checks that the horizon has floors. Private.';
-
+-- The floors of a line's pending jobs, by kind and priority; NULL if it has none. For a kind or lock key, the floor of
+-- its running jobs comes last.
 create or replace function mdm._floors_of(p_line text, p_horizon mdm._horizon)
 returns mdm._floor[]
 language plpgsql
@@ -186,10 +177,7 @@ begin
 end
 $$;
 
-comment on function mdm._floors_of(text, mdm._horizon) is
-  'The floors of a line''s pending jobs, by kind and priority; NULL if it has none. For a kind or lock key, the floor '
-  'of its running jobs comes last. Private.';
-
+-- The floors of a lock key or tenant limit, by kind and priority; NULL = none.
 -- Tenants and lock keys have floors only while an old snapshot is held. At other times PostgreSQL removes their dead
 -- index entries soon enough, and floors would cost more than they save.
 create or replace function mdm._floors_of_limit(p_limit text)
@@ -205,9 +193,7 @@ begin
 end
 $$;
 
-comment on function mdm._floors_of_limit(text) is
-  'The floors of a lock key or tenant limit, by kind and priority; NULL = none. Private.';
-
+-- The time at which a scan of a tenant's jobs at a priority can start.
 -- Picks the floor with this priority from a line's floors, and returns its lower bound, or -infinity if there is none.
 create or replace function mdm._floor_since(p_floors mdm._floor[], p_priority bigint)
 returns timestamptz
@@ -227,9 +213,8 @@ begin
 end
 $$;
 
-comment on function mdm._floor_since(mdm._floor[], bigint) is
-  'The time at which a scan of a tenant''s jobs at a priority can start. Private.';
-
+-- Splits the scan of a lock key's or tenant limit's jobs at its floors. Each row is one range, which starts at a
+-- priority and time and ends before another priority. A tenant limit has one kind, so it passes NULL.
 -- Splits a scan in the order of (priority, time) into one scan for each floor, and one for the priorities before the
 -- first floor. An index scan can start at a given priority and time, but it then reads every later priority from its
 -- beginning, dead entries included. So each scan ends before the next priority that has a floor. Without floors, the
@@ -257,10 +242,7 @@ begin
 end
 $$;
 
-comment on function mdm._split_at_floors(mdm._floor[], text) is
-  'Splits the scan of a lock key''s or tenant limit''s jobs at its floors. Each row is one range, which starts at a '
-  'priority and time and ends before another priority. A tenant limit has one kind, so it passes NULL. Private.';
-
+-- The floors of a kind's pending jobs, by priority.
 -- A kind's last floor is that of its running jobs. This returns all the others, and _running_times returns that one.
 create or replace function mdm._kind_floors(p_job_kind text, p_horizon mdm._horizon)
 returns mdm._floor[]
@@ -275,9 +257,7 @@ begin
 end
 $$;
 
-comment on function mdm._kind_floors(text, mdm._horizon) is
-  'The floors of a kind''s pending jobs, by priority. Private.';
-
+-- A set of times that contains the claimed_at of every running job of a kind.
 create or replace function mdm._running_times(p_job_kind text)
 returns tstzmultirange
 language plpgsql
@@ -290,6 +270,3 @@ begin
   return coalesce((c_floors[cardinality(c_floors)]).times, mdm._times_since('-infinity'));
 end
 $$;
-
-comment on function mdm._running_times(text) is
-  'A set of times that contains the claimed_at of every running job of a kind. Private.';

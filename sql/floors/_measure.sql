@@ -5,6 +5,7 @@
 -- jobs starts from its current floor, so a dead index entry is not read again once a floor has passed it. These
 -- functions only read, and see the jobs of all tenants.
 
+-- The times of the first jobs of a kind, within p_times, that are ready, parked or running (p_state).
 -- Only the branch for p_state runs. Each state has its own index and time column. Here "ready" means pending and not
 -- parked.
 create or replace function mdm._first_times(
@@ -56,9 +57,7 @@ begin
 end
 $$;
 
-comment on function mdm._first_times(text, int, text, tstzmultirange, int) is
-  'The times of the first jobs of a kind, within p_times, that are ready, parked or running (p_state). Private.';
-
+-- The new floor of a kind's ready, parked or running jobs. p_old_times is the floor in force, or NULL if there is none.
 -- Computes one floor of a kind, as the union of:
 --   1. All times from the new horizon on.
 --   2. A short range around each of the first c_most jobs within the old floor. With fewer jobs, skip 3 and 4.
@@ -103,10 +102,8 @@ begin
 end
 $$;
 
-comment on function mdm._measure_times(text, int, text, tstzmultirange, mdm._horizon, mdm._horizon) is
-  'The new floor of a kind''s ready, parked or running jobs. p_old_times is the floor in force, or NULL if there is '
-  'none. Private.';
-
+-- The new floors of a kind: one for each priority that already has a floor or is in p_priorities, and one for its
+-- running jobs.
 -- Returns a floor for each priority, and then one with a NULL priority for the running jobs. parked_times includes the
 -- times of the ready jobs, because those can be parked later without a note.
 create or replace function mdm._measure_kind(
@@ -141,10 +138,7 @@ begin
 end
 $$;
 
-comment on function mdm._measure_kind(text, int[], mdm._horizon, mdm._horizon) is
-  'The new floors of a kind: one for each priority that already has a floor or is in p_priorities, and one for its '
-  'running jobs. Private.';
-
+-- Up to 32 pairs of kind and priority to measure for a tenant or lock key, each with the start of its search.
 -- Lists the pairs of kind and priority to measure for a tenant or lock key: those that have a floor, and the busy ones
 -- in the two parallel arrays. Each comes with the time and ID at which its search can start, which are the lowest
 -- possible if it has no floor yet.
@@ -164,10 +158,7 @@ as $$
   limit 32;
 $$;
 
-comment on function mdm._with_lanes(mdm._floor[], text[], int[]) is
-  'Up to 32 pairs of kind and priority to measure for a tenant or lock key, each with the start of its search. '
-  'Private.';
-
+-- The new floors of a tenant in a kind: one for each priority that already has a floor or is in p_priorities.
 -- A tenant's floor is a single range for each priority. It starts at the tenant's earliest job, or at the new horizon
 -- if that is earlier. The three subqueries find:
 --   1. The tenant's first pending job that is not parked.
@@ -224,10 +215,8 @@ begin
 end
 $$;
 
-comment on function mdm._measure_tenant(uuid, text, text[], int[], mdm._horizon, mdm._horizon) is
-  'The new floors of a tenant in a kind: one for each priority that already has a floor or is in p_priorities. '
-  'Private.';
-
+-- The new floors of a lock key: one for each kind and priority that already has a floor or is in the two arrays, and
+-- one for its running jobs.
 -- A lock key's floor is a single range for each kind and priority. It starts at the earliest due time of a pending job,
 -- parked or not, or at the new horizon if that is earlier. first_id is the same kind of bound for scans in the order of
 -- ID, which also include running and dead jobs. The last row, without kind or priority, is for the running jobs, and
@@ -271,10 +260,7 @@ begin
 end
 $$;
 
-comment on function mdm._measure_key(uuid, text, text[], int[], mdm._horizon, mdm._horizon) is
-  'The new floors of a lock key: one for each kind and priority that already has a floor or is in the two arrays, and '
-  'one for its running jobs. Private.';
-
+-- The lines, kinds and priorities in which attempts have ended since a time.
 -- Decides which lines are worth a floor, from a sample of each kind's latest completed jobs, of the latest failed
 -- attempts, and of the latest notes of _note_activity.
 --
@@ -367,9 +353,7 @@ begin
 end
 $$;
 
-comment on function mdm._busy_lines(timestamptz, boolean) is
-  'The lines, kinds and priorities in which attempts have ended since a time. Private.';
-
+-- The new floors, up to a new horizon, of the lines that need them.
 -- Chooses the lines to measure, and returns a new row of aa_job_floor for each. The three branches of the union are:
 --   1. The busy lines. These are measured only for speed, so some may be left out: beyond c_most_busy, it takes a
 --      sample that differs from survey to survey. Kinds are counted apart, so that they crowd out no other line.
@@ -440,6 +424,3 @@ begin
     from wanted w;
 end
 $$;
-
-comment on function mdm._measure_floors(timestamptz, mdm._horizon) is
-  'The new floors, up to a new horizon, of the lines that need them. Private.';

@@ -3,6 +3,7 @@
 -- exclude that time. The note commits with the job, so any snapshot that sees the job also sees the note. A later
 -- survey merges the note into the stored floors, and deletes it. Writes aa_job_floor_note.
 
+-- A short range that contains a time.
 -- Returns the eighth of a second that contains the time. Rounding lets jobs with nearly the same time share one range,
 -- and so one index probe. All times before 2000, including -infinity, share a single range.
 create or replace function mdm._range_around(p_at timestamptz)
@@ -19,8 +20,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._range_around(timestamptz) is 'A short range that contains a time. Private.';
-
+-- The time that the last survey announced, whether or not it has committed; NULL before the first.
 -- The mark is kept in a sequence, as milliseconds since 1970, because every transaction sees a sequence's new value at
 -- once, whatever its snapshot. The WHEN conditions of the triggers on aa_job repeat this expression.
 create or replace function mdm._current_mark()
@@ -30,9 +30,7 @@ as $$
   select to_timestamp(pg_sequence_last_value('mdm.aa_job_mark') / float8 '1000');
 $$;
 
-comment on function mdm._current_mark() is
-  'The time that the last survey announced, whether or not it has committed; NULL before the first. Private.';
-
+-- Writes notes for the lines of a pending, running or dead job.
 -- Writes a note for each line whose floors could hide the job: its kind, unless the job is dead; its tenant, if it is
 -- pending; and its lock key, if p_is_new_to_key. A lock key's floors cover parked and ready jobs alike, so a job that
 -- is only woken needs no note there.
@@ -74,9 +72,7 @@ begin
 end
 $$;
 
-comment on function mdm._note_job(mdm.aa_job, boolean) is
-  'Writes notes for the lines of a pending, running or dead job. Private.';
-
+-- The line of the notes of _note_activity, which has no floor.
 create or replace function mdm._activity_line()
 returns text
 language sql
@@ -86,8 +82,7 @@ as $$
   select 'activity';
 $$;
 
-comment on function mdm._activity_line() is 'The line of the notes of _note_activity, which has no floor. Private.';
-
+-- Tells the next survey that these jobs have moved on without a completion or a failed attempt.
 -- Surveys tell which lines are busy from completed jobs and failed attempts. A job that is released, starts to wait,
 -- expires or is cancelled leaves dead entries too, but no such trace. So it gets a note that widens no floor, and only
 -- shows that its lines are busy. A sample of a large batch is enough. Only surveys delete notes, so until the first
@@ -112,6 +107,3 @@ begin
       or not exists (select from mdm.aa_job_floor_note n where n.mark = c_mark offset c_sample));
 end
 $$;
-
-comment on function mdm._note_activity(bigint[]) is
-  'Tells the next survey that these jobs have moved on without a completion or a failed attempt. Private.';

@@ -3,6 +3,7 @@
 -- each survey does only a small part of it. One hidden job may be part of a whole bulk load, so finding one deletes all
 -- floors, and later surveys measure them afresh. Writes aa_job_floor.
 
+-- Whether a floor hides a pending or running job.
 -- Checks a job against the floors of its kind, its tenant and its lock key. It is hidden if its time is outside the
 -- floor for its priority, or its ID is below a lock key's first_id. A tenant's floor does not cover jobs that are
 -- parked for a lock key, so it is not checked for those.
@@ -33,9 +34,7 @@ begin
 end
 $$;
 
-comment on function mdm._is_below_floor(mdm.aa_job, mdm._horizon) is
-  'Whether a floor hides a pending or running job. Private.';
-
+-- The first unfinished jobs within p_times that a floor hides. With p_gaps_only, only the floors of kinds are checked.
 -- For each floor of each kind, scans p_times in two parts:
 --   - The gaps, which the kind's floor excludes. Any job found there is hidden.
 --   - The ranges that the kind's floor includes, unless p_gaps_only. A job there can still be hidden by the floor of
@@ -102,10 +101,8 @@ begin
 end
 $$;
 
-comment on function mdm._jobs_below_floors(tstzmultirange, boolean) is
-  'The first unfinished jobs within p_times that a floor hides. With p_gaps_only, only the floors of kinds are '
-  'checked. Private.';
-
+-- Searches backwards from p_before for a hidden job, and deletes all floors if it finds one. Returns the time from
+-- which to continue, or NULL when the search is over.
 -- Searches backwards in time from p_before, one period after another, for about 10 ms. The next survey continues from
 -- the time that this returns. Dead entries are dense from around p_held_since on, when the old snapshot was first seen,
 -- so the periods there are two seconds long. Before that time they grow with the distance from it, and 30 days before
@@ -141,7 +138,3 @@ begin
   return nullif(v_before, '-infinity');
 end
 $$;
-
-comment on function mdm._recheck_floors(timestamptz, timestamptz) is
-  'Searches backwards from p_before for a hidden job, and deletes all floors if it finds one. Returns the time from '
-  'which to continue, or NULL when the search is over. Private.';

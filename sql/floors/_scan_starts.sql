@@ -9,6 +9,7 @@
 -- The session keeps its state in the setting mdm.<scan>_scan, as {"at": time of the last whole scan, "since":
 -- position}. Losing the setting only causes a whole scan.
 
+-- Makes the next scan of this session read the whole index, even if _end_scan is called before.
 create or replace function mdm._forget_scan(p_scan text)
 returns void
 language plpgsql
@@ -18,9 +19,7 @@ begin
 end
 $$;
 
-comment on function mdm._forget_scan(text) is
-  'Makes the next scan of this session read the whole index, even if _end_scan is called before. Private.';
-
+-- Returns the time from which a scan has to read; -infinity unless an old snapshot is held.
 create or replace function mdm._begin_scan(p_scan text, p_whole_every interval)
 returns timestamptz
 language plpgsql
@@ -43,9 +42,7 @@ begin
 end
 $$;
 
-comment on function mdm._begin_scan(text, interval) is
-  'Returns the time from which a scan has to read; -infinity unless an old snapshot is held. Private.';
-
+-- Notes that a scan has left nothing to do before p_done_until.
 -- Saves a position one minute before p_done_until, so that the next scan still finds rows that commit a little late.
 -- Does nothing unless _begin_scan has found an old snapshot.
 create or replace function mdm._end_scan(p_scan text, p_done_until timestamptz)
@@ -62,6 +59,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._end_scan(text, timestamptz) is
-  'Notes that a scan has left nothing to do before p_done_until. Private.';

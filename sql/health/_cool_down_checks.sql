@@ -3,6 +3,7 @@
 --
 -- A "series" is one or more cool-downs of a scope, each of which began shortly after the previous one had ended.
 
+-- When the series of a cool-down began.
 create or replace function mdm._series_start(p_cool_down mdm.aa_job_cool_down)
 returns timestamptz
 language sql
@@ -12,8 +13,7 @@ as $$
   select coalesce(p_cool_down.repeats_since, p_cool_down.started_at);
 $$;
 
-comment on function mdm._series_start(mdm.aa_job_cool_down) is 'When the series of a cool-down began. Private.';
-
+-- A sentence with the scope of a cool-down, p_state, and its reason if the login may see that.
 -- A cool-down for all tenants may come from the job of a tenant that a bound login must not see.
 create or replace function mdm._describe_cool_down(
   p_cool_down mdm.aa_job_cool_down,
@@ -43,9 +43,7 @@ begin
 end
 $$;
 
-comment on function mdm._describe_cool_down(mdm.aa_job_cool_down, mdm.aa_job_kind, text) is
-  'A sentence with the scope of a cool-down, p_state, and its reason if the login may see that. Private.';
-
+-- Whether a cool-down covers a job now, or did so recently enough to explain its wait.
 -- The jobs that have piled up need a while to drain. So a series of cool-downs still explains a wait after its end, for
 -- as long as the series itself has lasted.
 create or replace function mdm._has_waited_for_cool_down(p_job mdm.aa_job, p_warn_after interval)
@@ -67,9 +65,7 @@ begin
 end
 $$;
 
-comment on function mdm._has_waited_for_cool_down(mdm.aa_job, interval) is
-  'Whether a cool-down covers a job now, or did so recently enough to explain its wait. Private.';
-
+-- Whether a job in the scope of a cool-down may have been done after p_since.
 -- If the jobs of other tenants or lock keys fill the sample, nothing is known, and the answer is yes.
 create or replace function mdm._may_have_finished_jobs(p_cool_down mdm.aa_job_cool_down, p_since timestamptz)
 returns boolean
@@ -86,9 +82,8 @@ begin
 end
 $$;
 
-comment on function mdm._may_have_finished_jobs(mdm.aa_job_cool_down, timestamptz) is
-  'Whether a job in the scope of a cool-down may have been done after p_since. Private.';
-
+-- Reports the cool-downs that have held back a kind's jobs for two hours, or have followed each other for its
+-- warn_after without a job being done.
 -- This starts from the cool-downs, and not from overdue jobs. A throttled job goes to the back of its queue, so in a
 -- short queue none ever becomes overdue.
 create or replace function mdm._check_cool_downs(p_kind mdm.aa_job_kind)
@@ -170,7 +165,3 @@ begin
     limit c_reported;
 end
 $$;
-
-comment on function mdm._check_cool_downs(mdm.aa_job_kind) is
-  'Reports the cool-downs that have held back a kind''s jobs for two hours, or have followed each other for its '
-  'warn_after without a job being done. Private.';

@@ -1,5 +1,6 @@
 -- Helpers of explain_job and the warnings.
 
+-- Returns a duration in its largest unit, such as "22 min".
 create or replace function mdm._spoken(p_duration interval)
 returns text
 language sql
@@ -15,8 +16,7 @@ as $$
   from extract(epoch from p_duration) s (seconds);
 $$;
 
-comment on function mdm._spoken(interval) is 'Returns a duration in its largest unit, such as "22 min". Private.';
-
+-- Returns the name of a tenant, or else its ID.
 create or replace function mdm._tenant_name(p_tenant_id uuid)
 returns text
 language plpgsql
@@ -28,8 +28,7 @@ begin
 end
 $$;
 
-comment on function mdm._tenant_name(uuid) is 'Returns the name of a tenant, or else its ID. Private.';
-
+-- Returns the host and pid of a runner.
 create or replace function mdm._process_of(p_runner_id text)
 returns text
 language sql
@@ -38,5 +37,3 @@ parallel safe
 as $$
   select regexp_replace(p_runner_id, '/[0-9a-f-]{36}$', '');
 $$;
-
-comment on function mdm._process_of(text) is 'Returns the host and pid of a runner. Private.';

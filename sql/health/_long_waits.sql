@@ -1,6 +1,7 @@
 -- The warning about jobs that have waited longer than their kind's warn_after. It starts from that symptom, so it
 -- fires whatever the cause, and follows _obstacles to the root to name it. Its cost does not grow with the backlog.
 
+-- Returns one job for each line in which jobs have waited longer than warn_after, and how many such jobs it saw there.
 -- Jobs that wait for the same lock key or tenant limit have the same obstacle, so one stands for all. A long line that
 -- moves could hide one that does not, so the lines of jobs that run long or retry, and of tenants that are on hold, are
 -- probed as well.
@@ -61,10 +62,8 @@ begin
 end
 $$;
 
-comment on function mdm._overdue_jobs(mdm.aa_job_kind) is
-  'Returns one job for each line in which jobs have waited longer than warn_after, and how many such jobs it saw '
-  'there. Private.';
-
+-- Follows the obstacles of a job to the last one: the job that waits for it, and the job that is in its way. The reason
+-- is NULL if there is none.
 -- An obstacle that stands still comes before one that moves, and then the more specific before the more general. If
 -- the job in the way is pending too, its own obstacle is the answer. A walk that comes back to a job has found a
 -- deadlock: then the detail lists its jobs, and the blocker is the newest workflow or callback among them.
@@ -117,10 +116,7 @@ begin
 end
 $$;
 
-comment on function mdm._root_obstacle(mdm.aa_job, timestamptz) is
-  'Follows the obstacles of a job to the last one: the job that waits for it, and the job that is in its way. The '
-  'reason is NULL if there is none. Private.';
-
+-- Says why a job that has started still holds a lock key, slot or worker.
 create or replace function mdm._diagnose_holder(
   p_job_id bigint,
   p_what text,
@@ -154,9 +150,7 @@ begin
 end
 $$;
 
-comment on function mdm._diagnose_holder(bigint, text) is
-  'Says why a job that has started still holds a lock key, slot or worker. Private.';
-
+-- Says that a workflow waits for a job that needs a repair.
 create or replace function mdm._diagnose_repair(
   p_job_id bigint,
   p_parent_id bigint,
@@ -172,9 +166,8 @@ as $$
       p_job_id);
 $$;
 
-comment on function mdm._diagnose_repair(bigint, bigint) is
-  'Says that a workflow waits for a job that needs a repair. Private.';
-
+-- Returns the most jobs of these kinds that have run at once with this job's lock key, for its tenant or in all, of
+-- those that are running or were done after p_since.
 -- A limit also counts the jobs of tenants that the login may not see.
 create or replace function mdm._peak_running(p_job mdm.aa_job, p_scope text, p_job_kinds text[], p_since timestamptz)
 returns bigint
@@ -215,10 +208,7 @@ begin
 end
 $$;
 
-comment on function mdm._peak_running(mdm.aa_job, text, text[], timestamptz) is
-  'Returns the most jobs of these kinds that have run at once with this job''s lock key, for its tenant or in all, of '
-  'those that are running or were done after p_since. Private.';
-
+-- Returns whether a lock key, limit or rate of a job was in full use a moment ago.
 -- Between two jobs, a lock key, slot or token is free for a moment, which for pg_cron can be a minute or two. That
 -- explains a wait only if the limit was in full use just before. A parked or woken job has met its limit for certain.
 create or replace function mdm._was_at_limit(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
@@ -251,9 +241,7 @@ begin
 end
 $$;
 
-comment on function mdm._was_at_limit(mdm.aa_job, mdm.aa_job_kind) is
-  'Returns whether a lock key, limit or rate of a job was in full use a moment ago. Private.';
-
+-- Returns the name of the limit behind the obstacle "limit reached" or "rate limited".
 -- Of several, this prefers the limit in which p_holder_id has a slot, and then the tightest.
 create or replace function mdm._reached_limit(p_job mdm.aa_job, p_reason text, p_holder_id bigint)
 returns text
@@ -288,9 +276,7 @@ begin
 end
 $$;
 
-comment on function mdm._reached_limit(mdm.aa_job, text, bigint) is
-  'Returns the name of the limit behind the obstacle "limit reached" or "rate limited". Private.';
-
+-- Puts the root obstacle of an overdue job into words, with its remedy and the job that is in the way.
 -- o_is_moving says that the job waits at a lock key, limit or rate which still lets jobs pass. o_cause is NULL if a
 -- cool-down explains the wait, because _check_cool_downs judges those.
 create or replace function mdm._diagnose(
@@ -433,9 +419,7 @@ begin
 end
 $$;
 
-comment on function mdm._diagnose(mdm.aa_job, mdm.aa_job_kind) is
-  'Puts the root obstacle of an overdue job into words, with its remedy and the job that is in the way. Private.';
-
+-- Returns jobs that have needed a repair for longer than their warn_after, each with a parent.
 -- A waiting job is never overdue, so these are found from their children, among the latest deaths of each kind.
 create or replace function mdm._overdue_repairs()
 returns table (job_id bigint, parent_id bigint, since timestamptz)
@@ -463,9 +447,8 @@ begin
 end
 $$;
 
-comment on function mdm._overdue_repairs() is
-  'Returns jobs that have needed a repair for longer than their warn_after, each with a parent. Private.';
-
+-- Reports the oldest obstacles behind which jobs have waited longer than warn_after. Work that moves at its rate, limit
+-- or lock key is reported only if it will not drain within a day.
 create or replace function mdm._check_long_waits()
 returns setof mdm._incident
 language plpgsql
@@ -544,7 +527,3 @@ begin
     where m.place <= case when m.cause in ('workers busy', 'unknown') then 1 else 3 end;
 end
 $$;
-
-comment on function mdm._check_long_waits() is
-  'Reports the oldest obstacles behind which jobs have waited longer than warn_after. Work that moves at its rate, '
-  'limit or lock key is reported only if it will not drain within a day. Private.';

@@ -4,6 +4,7 @@
 -- blocker_id is the job that is in the way, if the login may see it. moved_at is when the obstacle last let a job pass;
 -- NULL means that it never does by itself.
 
+-- The jobs that occupy this job's lock key, or a limit on these kinds in this scope, and since when.
 -- Unlike _running_jobs, this hides the jobs of other tenants.
 create or replace function mdm._slot_holders(p_job mdm.aa_job, p_scope text, p_job_kinds text[])
 returns table (id bigint, since timestamptz)
@@ -31,9 +32,7 @@ begin
 end
 $$;
 
-comment on function mdm._slot_holders(mdm.aa_job, text, text[]) is
-  'The jobs that occupy this job''s lock key, or a limit on these kinds in this scope, and since when. Private.';
-
+-- Says which of these holders of a lock key or limit belongs to a runner that has vanished. NULL = none.
 -- The runners are looked up only if a heartbeat is late, which is rare.
 create or replace function mdm._describe_silent_holder(p_job_ids bigint[])
 returns text
@@ -58,9 +57,7 @@ begin
 end
 $$;
 
-comment on function mdm._describe_silent_holder(bigint[]) is
-  'Says which of these holders of a lock key or limit belongs to a runner that has vanished. NULL = none. Private.';
-
+-- Says which of these holders of a lock key or limit is no longer running. NULL = none.
 -- A job keeps its lock key and slots after its lease while its handler has not stopped: see _holds.sql.
 create or replace function mdm._describe_hold(p_job_ids bigint[], p_what text)
 returns text
@@ -84,9 +81,7 @@ begin
 end
 $$;
 
-comment on function mdm._describe_hold(bigint[], text) is
-  'Says which of these holders of a lock key or limit is no longer running. NULL = none. Private.';
-
+-- The lock key and concurrency limits that a pending job waits for.
 create or replace function mdm._limit_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
 language plpgsql
@@ -145,9 +140,7 @@ begin
 end
 $$;
 
-comment on function mdm._limit_obstacles(mdm.aa_job) is
-  'The lock key and concurrency limits that a pending job waits for. Private.';
-
+-- The run of a schedule without overlap that keeps the lock key of a pending job.
 -- A run that is running with the key is left to _limit_obstacles.
 create or replace function mdm._run_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
@@ -172,9 +165,7 @@ begin
 end
 $$;
 
-comment on function mdm._run_obstacles(mdm.aa_job) is
-  'The run of a schedule without overlap that keeps the lock key of a pending job. Private.';
-
+-- The older job that a pending job waits for under strict_order, or a dead job itself if it blocks its key.
 -- A running blocker is left to _limit_obstacles.
 create or replace function mdm._order_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint)
@@ -220,9 +211,7 @@ begin
 end
 $$;
 
-comment on function mdm._order_obstacles(mdm.aa_job) is
-  'The older job that a pending job waits for under strict_order, or a dead job itself if it blocks its key. Private.';
-
+-- The rates that a pending job waits for.
 create or replace function mdm._rate_obstacles(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
 returns table (reason text, detail text, moved_at timestamptz)
 language plpgsql
@@ -253,9 +242,7 @@ begin
 end
 $$;
 
-comment on function mdm._rate_obstacles(mdm.aa_job, mdm.aa_job_kind) is
-  'The rates that a pending job waits for. Private.';
-
+-- The cool-down that holds a pending job back, or will do so once the job is due.
 create or replace function mdm._cool_down_obstacles(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
 returns table (reason text, detail text, until timestamptz)
 language plpgsql
@@ -270,9 +257,7 @@ begin
 end
 $$;
 
-comment on function mdm._cool_down_obstacles(mdm.aa_job, mdm.aa_job_kind) is
-  'The cool-down that holds a pending job back, or will do so once the job is due. Private.';
-
+-- Whether a due job must leave the next slot or token of its shared limit to another member.
 -- The turns are in an unlogged table, which a standby cannot read.
 create or replace function mdm._turn_obstacles(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
 returns table (reason text, detail text)
@@ -296,9 +281,7 @@ begin
 end
 $$;
 
-comment on function mdm._turn_obstacles(mdm.aa_job, mdm.aa_job_kind) is
-  'Whether a due job must leave the next slot or token of its shared limit to another member. Private.';
-
+-- Returns the shell command that sends a signal.
 create or replace function mdm._signal_command(p_key text, p_tenant_id uuid)
 returns text
 language sql
@@ -312,8 +295,7 @@ as $$
     end);
 $$;
 
-comment on function mdm._signal_command(text, uuid) is 'Returns the shell command that sends a signal. Private.';
-
+-- The batch, children, signals or sleep that a pending job waits for.
 -- Of a large wait, only the items just before an unfinished one are counted.
 create or replace function mdm._wait_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint)
@@ -377,9 +359,7 @@ begin
 end
 $$;
 
-comment on function mdm._wait_obstacles(mdm.aa_job) is
-  'The batch, children, signals or sleep that a pending job waits for. Private.';
-
+-- The wait or the time that a pending job waits for. A retry last moved at its first failure.
 create or replace function mdm._time_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint, moved_at timestamptz)
 language plpgsql
@@ -409,9 +389,8 @@ begin
 end
 $$;
 
-comment on function mdm._time_obstacles(mdm.aa_job) is
-  'The wait or the time that a pending job waits for. A retry last moved at its first failure. Private.';
-
+-- Why no runner can claim a pending job: none serves its kind or tenant, they lack connections, or all workers are
+-- busy.
 -- Runners are recorded in an unlogged table, so a standby cannot tell and returns no row.
 create or replace function mdm._runner_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
@@ -472,10 +451,7 @@ begin
 end
 $$;
 
-comment on function mdm._runner_obstacles(mdm.aa_job) is
-  'Why no runner can claim a pending job: none serves its kind or tenant, they lack connections, or all workers are '
-  'busy. Private.';
-
+-- Whether a pending job is a postponed suspect, or all its runners are isolating other jobs.
 -- A runner claims nothing while it clears its process for an isolated job and starts it, which takes up to c_longest.
 create or replace function mdm._isolation_obstacles(p_job mdm.aa_job)
 returns table (detail text, until timestamptz, blocker_id bigint)
@@ -510,9 +486,7 @@ begin
 end
 $$;
 
-comment on function mdm._isolation_obstacles(mdm.aa_job) is
-  'Whether a pending job is a postponed suspect, or all its runners are isolating other jobs. Private.';
-
+-- Names the holder of a lock. A prepared one has no pid.
 create or replace function mdm._transaction_of(p_pid int)
 returns text
 language sql
@@ -522,8 +496,7 @@ as $$
   select coalesce('the open transaction of pid ' || p_pid::text, 'a prepared transaction in pg_prepared_xacts');
 $$;
 
-comment on function mdm._transaction_of(int) is 'Names the holder of a lock. A prepared one has no pid. Private.';
-
+-- The session that has locked a due job.
 -- Claims skip locked rows. They also lock them for a moment, which a job that has just become due would show.
 create or replace function mdm._lock_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text)
@@ -542,8 +515,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_obstacles(mdm.aa_job) is 'The session that has locked a due job. Private.';
-
+-- Whether new sessions on this primary may not write.
 -- A monitor's own login is often read-only, so only a setting of the database or the server counts.
 create or replace function mdm._is_database_read_only()
 returns boolean
@@ -566,8 +538,7 @@ begin
 end
 $$;
 
-comment on function mdm._is_database_read_only() is 'Whether new sessions on this primary may not write. Private.';
-
+-- The table lock or read-only setting that keeps claims from taking a due job.
 -- These stop every claim. A request for a table lock does so while it still waits.
 create or replace function mdm._database_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text)
@@ -592,9 +563,7 @@ begin
 end
 $$;
 
-comment on function mdm._database_obstacles(mdm.aa_job) is
-  'The table lock or read-only setting that keeps claims from taking a due job. Private.';
-
+-- Everything that keeps a job from starting, except the jobs ahead of it in its lane.
 create or replace function mdm._obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint, moved_at timestamptz)
 language plpgsql
@@ -639,6 +608,3 @@ begin
   return query select o.reason, o.detail, c_none, null::bigint, c_none from mdm._database_obstacles(p_job) o;
 end
 $$;
-
-comment on function mdm._obstacles(mdm.aa_job) is
-  'Everything that keeps a job from starting, except the jobs ahead of it in its lane. Private.';

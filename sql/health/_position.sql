@@ -1,6 +1,7 @@
 -- Tells explain_job which due jobs start before a job. Every count stops at 1,000, so that its cost does not grow with
 -- the backlog. These functions only read.
 
+-- A job's own kind, and the kinds whose jobs can start in its place.
 -- Another kind competes with a job if all of the job's runners serve it, or if both need room in one shared limit. A
 -- kind that is paused, or stopped by a limit that the job does not share, takes nothing away.
 create or replace function mdm._competing_kinds(p_job mdm.aa_job, p_kind mdm.aa_job_kind, p_now timestamptz)
@@ -30,9 +31,7 @@ begin
 end
 $$;
 
-comment on function mdm._competing_kinds(mdm.aa_job, mdm.aa_job_kind, timestamptz) is
-  'A job''s own kind, and the kinds whose jobs can start in its place. Private.';
-
+-- In a fair kind and at one priority: how many jobs of its tenant are ahead of a job, and whether others have any due.
 -- This finds the jobs of a fair lane that are hidden behind a long backlog. A bound login learns nothing about other
 -- tenants here.
 create or replace function mdm._position_in_turns(
@@ -63,10 +62,7 @@ begin
 end
 $$;
 
-comment on function mdm._position_in_turns(mdm.aa_job, int, timestamptz) is
-  'In a fair kind and at one priority: how many jobs of its tenant are ahead of a job, and whether others have any '
-  'due. Private.';
-
+-- Puts a count into words; NULL for none.
 create or replace function mdm._describe_jobs_ahead(p_jobs bigint, p_most int, p_kinds text)
 returns text
 language sql
@@ -80,8 +76,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._describe_jobs_ahead(bigint, int, text) is 'Puts a count into words; NULL for none. Private.';
-
+-- Says which due jobs start before a job, or take turns with it; NULL if it is next in line.
 -- Among the fair jobs of one priority, age counts only within a tenant and kind. The others take turns with the job.
 create or replace function mdm._describe_position(p_job mdm.aa_job, p_kind mdm.aa_job_kind, p_now timestamptz)
 returns text
@@ -123,6 +118,3 @@ begin
     'its kind takes turns with ' || v_seen.fair_kinds), '');
 end
 $$;
-
-comment on function mdm._describe_position(mdm.aa_job, mdm.aa_job_kind, timestamptz) is
-  'Says which due jobs start before a job, or take turns with it; NULL if it is next in line. Private.';

@@ -1,6 +1,8 @@
 -- Tells operators when the jobs of a silent runner will return. The rules are those of recover_stale_jobs, and are in
 -- execution/_gone_runners.sql.
 
+-- Returns when each of these running jobs becomes stale, and from when it can be recovered early (NULL = not at all).
+-- With needs_witness, that also takes another runner.
 create or replace function mdm._recovery_times(p_job_ids bigint[])
 returns table (job_id bigint, stale_at timestamptz, early_at timestamptz, needs_witness boolean)
 language plpgsql
@@ -27,10 +29,7 @@ begin
 end
 $$;
 
-comment on function mdm._recovery_times(bigint[]) is
-  'Returns when each of these running jobs becomes stale, and from when it can be recovered early (NULL = not at all). '
-  'With needs_witness, that also takes another runner. Private.';
-
+-- Says how soon the last of these jobs returns if its runner stays silent, as in "within about 14 min".
 create or replace function mdm._describe_recovery(p_job_ids bigint[])
 returns text
 language plpgsql
@@ -49,9 +48,7 @@ begin
 end
 $$;
 
-comment on function mdm._describe_recovery(bigint[]) is
-  'Says how soon the last of these jobs returns if its runner stays silent, as in "within about 14 min". Private.';
-
+-- Says what is wrong with the runner of a running job. NULL = nothing.
 -- A runner counts as vanished only after a minute or more, but the end of its sessions shows at once.
 create or replace function mdm._describe_runner_trouble(p_job mdm.aa_job)
 returns text
@@ -77,6 +74,3 @@ begin
   return format('that runner %s, and the job returns %s', v_loss, mdm._describe_recovery(array[p_job.id]));
 end
 $$;
-
-comment on function mdm._describe_runner_trouble(mdm.aa_job) is
-  'Says what is wrong with the runner of a running job. NULL = nothing. Private.';

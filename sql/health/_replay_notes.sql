@@ -1,6 +1,7 @@
 -- What an operator should know before a replay: what it cannot repair, and what it leaves dead or has been undone.
 -- explain_job and explain_replay list these notes.
 
+-- Describes a failed wait that a replay of this job would get again, or returns NULL.
 -- _repeat_last_wait has the rule. If that repeats a wait, the job has most likely died of that one.
 create or replace function mdm._lasting_failure(p_job_id bigint)
 returns text
@@ -28,9 +29,7 @@ begin
 end
 $$;
 
-comment on function mdm._lasting_failure(bigint) is
-  'Describes a failed wait that a replay of this job would get again, or returns NULL. Private.';
-
+-- Returns the on_death of a dead or cancelled job, unless no reaction can have been enqueued for it.
 -- A cancelled job does not show whether it was dead before, so any failed attempt counts.
 create or replace function mdm._reaction_kind(p_job mdm.aa_job)
 returns text
@@ -51,9 +50,7 @@ begin
 end
 $$;
 
-comment on function mdm._reaction_kind(mdm.aa_job) is
-  'Returns the on_death of a dead or cancelled job, unless no reaction can have been enqueued for it. Private.';
-
+-- Returns a dead or cancelled parent of this job that is not in p_sorted_ids, and what to do about it.
 -- A replay goes down, never up, so the advice is to replay the highest of the ancestors that have ended with the job.
 create or replace function mdm._dead_parent(p_job_id bigint, p_sorted_ids bigint[])
 returns table (parent_id bigint, detail text)
@@ -95,9 +92,7 @@ begin
 end
 $$;
 
-comment on function mdm._dead_parent(bigint, bigint[]) is
-  'Returns a dead or cancelled parent of this job that is not in p_sorted_ids, and what to do about it. Private.';
-
+-- Returns what to know before replaying a job together with p_sorted_ids. Any job may have a dead parent.
 create or replace function mdm._replay_notes(p_job mdm.aa_job, p_sorted_ids bigint[])
 returns table (reason text, detail text, parent_id bigint)
 language plpgsql
@@ -142,6 +137,3 @@ begin
     where r.job_kind is not null;
 end
 $$;
-
-comment on function mdm._replay_notes(mdm.aa_job, bigint[]) is
-  'Returns what to know before replaying a job together with p_sorted_ids. Any job may have a dead parent. Private.';

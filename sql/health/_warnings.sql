@@ -1,5 +1,6 @@
 -- The checks behind job_incidents. Each returns a row for each incident, at a cost that does not grow with the backlog.
 
+-- Returns the warnings of a kind's own function that the login may see.
 -- A broken hook must not hide the other warnings, so its error becomes one.
 create or replace function mdm._call_warning_hook(p_function regproc)
 returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
@@ -19,9 +20,7 @@ exception
 end
 $$;
 
-comment on function mdm._call_warning_hook(regproc) is
-  'Returns the warnings of a kind''s own function that the login may see. Private.';
-
+-- Returns the runners whose registration has expired or was lost while they had running jobs.
 -- Returns the runners that stopped reporting without unregistering, and still have running jobs. Their registration has
 -- expired, or was lost with the server. A worker that never registered may be alive, so it is not listed.
 create or replace function mdm._vanished_runners()
@@ -59,9 +58,7 @@ begin
 end
 $$;
 
-comment on function mdm._vanished_runners() is
-  'Returns the runners whose registration has expired or was lost while they had running jobs. Private.';
-
+-- Reports the runners that have vanished with their jobs.
 -- Pausing a kind does not hide this warning, because its jobs are left half done and keep their lock keys.
 create or replace function mdm._check_vanished_runners()
 returns setof mdm._incident
@@ -93,8 +90,7 @@ as $$
   having count(*) > 0;
 $$;
 
-comment on function mdm._check_vanished_runners() is 'Reports the runners that have vanished with their jobs. Private.';
-
+-- Reports the runners whose connections the server has been refusing for 30 seconds.
 -- A rolling deployment may exhaust the connections for a moment.
 create or replace function mdm._check_connections()
 returns setof mdm._incident
@@ -117,9 +113,7 @@ as $$
   having count(*) > 0;
 $$;
 
-comment on function mdm._check_connections() is
-  'Reports the runners whose connections the server has been refusing for 30 seconds. Private.';
-
+-- Returns whether a worker outside the registry is running a job of the kind, or has finished one since p_since.
 -- Workers need not register: pg_cron and workers in other languages show themselves only through their jobs. This reads
 -- the jobs of all tenants, because such a worker may be busy with another tenant's.
 create or replace function mdm._has_unregistered_worker(p_kind mdm.aa_job_kind, p_since timestamptz)
@@ -160,10 +154,7 @@ begin
 end
 $$;
 
-comment on function mdm._has_unregistered_worker(mdm.aa_job_kind, timestamptz) is
-  'Returns whether a worker outside the registry is running a job of the kind, or has finished one since p_since. '
-  'Private.';
-
+-- Warns if jobs of a kind, parked ones included, have been due for a minute and nobody serves them.
 -- The grace period covers the gap of a restart, and for SQL jobs the minute between two runs of pg_cron.
 create or replace function mdm._check_no_runner(p_kind mdm.aa_job_kind)
 returns setof mdm._incident
@@ -222,9 +213,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_no_runner(mdm.aa_job_kind) is
-  'Warns if jobs of a kind, parked ones included, have been due for a minute and nobody serves them. Private.';
-
+-- Returns the latest 1,000 failed attempts of the last day.
 -- No index finds retrying jobs among delayed ones, so the checks start from the latest failed attempts.
 create or replace function mdm._recent_failures()
 returns table (job_id bigint, saved_at timestamptz, is_crash boolean)
@@ -250,8 +239,7 @@ begin
 end
 $$;
 
-comment on function mdm._recent_failures() is 'Returns the latest 1,000 failed attempts of the last day. Private.';
-
+-- Returns the jobs behind the latest 1,000 failed attempts that are waiting for a retry or running one.
 create or replace function mdm._jobs_in_retry()
 returns table (id bigint, job_kind text, tenant_id uuid, attempts int, last_error text)
 language plpgsql
@@ -277,9 +265,7 @@ begin
 end
 $$;
 
-comment on function mdm._jobs_in_retry() is
-  'Returns the jobs behind the latest 1,000 failed attempts that are waiting for a retry or running one. Private.';
-
+-- Reports each kind whose jobs keep crashing their process.
 -- One crash can have any cause, and so can the loss of a machine with many runners. A job counts once it was blamed by
 -- a supervisor, which isolates it, or has been recovered twice.
 create or replace function mdm._check_crashes()
@@ -320,8 +306,8 @@ begin
 end
 $$;
 
-comment on function mdm._check_crashes() is 'Reports each kind whose jobs keep crashing their process. Private.';
-
+-- Warns about each kind or tenant that has ten or more retrying jobs, and no more successes in the last minute. It
+-- dates from the first failure of the job with the most attempts.
 -- A busy queue always has some retries, so they count only if they outnumber the last minute's successes. A few
 -- affected tenants get a warning each; otherwise the whole kind gets one.
 create or replace function mdm._check_retrying()
@@ -403,10 +389,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_retrying() is
-  'Warns about each kind or tenant that has ten or more retrying jobs, and no more successes in the last minute. '
-  'It dates from the first failure of the job with the most attempts. Private.';
-
+-- Warns about each kind with strict_order whose dead jobs block their lock keys, and names the first.
 -- A paused kind gets this warning too, because its dead jobs also block the jobs of other kinds.
 create or replace function mdm._check_blocked_keys()
 returns setof mdm._incident
@@ -443,9 +426,8 @@ begin
 end
 $$;
 
-comment on function mdm._check_blocked_keys() is
-  'Warns about each kind with strict_order whose dead jobs block their lock keys, and names the first. Private.';
-
+-- Reports each kind with schedules that have skipped at least two runs, the first of them longer than warn_after ago.
+-- Names the oldest job in the commonest state.
 -- A schedule without overlap skips its runs by design while a job takes long, so it has warn_after like a due job.
 -- One backlog can hold up a schedule of every customer, so those of a kind share a row.
 create or replace function mdm._check_schedules()
@@ -512,10 +494,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_schedules() is
-  'Reports each kind with schedules that have skipped at least two runs, the first of them longer than warn_after '
-  'ago. Names the oldest job in the commonest state. Private.';
-
+-- Reports each kind with dead jobs whose on_death job could not be enqueued.
 create or replace function mdm._check_refused_reactions()
 returns setof mdm._incident
 language plpgsql
@@ -548,9 +527,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_refused_reactions() is
-  'Reports each kind with dead jobs whose on_death job could not be enqueued. Private.';
-
+-- Reports a survey or sweep that has failed and not worked since.
 -- A task that still fails is tried again within seconds. One that has had nothing to do since needs no attention.
 create or replace function mdm._check_housekeeping()
 returns setof mdm._incident
@@ -587,9 +564,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_housekeeping() is
-  'Reports a survey or sweep that has failed and not worked since. Private.';
-
+-- Reports the jobs that a floor hides, and triggers that do not always prevent that.
 -- The other checks read through the floors, like claims, so this one reads what they leave out. Under an old snapshot
 -- that is every dead entry. It is then left to the surveys, unless the triggers have changed since the last.
 create or replace function mdm._check_floors()
@@ -635,6 +610,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._check_floors() is
-  'Reports the jobs that a floor hides, and triggers that do not always prevent that. Private.';

@@ -1,6 +1,7 @@
 -- Reports on lock keys and limits for monitoring, explain_job and check_job_invariants: which limits apply to a job,
 -- how full they are, and whether any is exceeded. Claims do not use these functions. They only read.
 
+-- The lock key and limits of a job, in the order in which a claim checks them, and how many running jobs each allows.
 create or replace function mdm._limits_of(p_job mdm.aa_job)
 returns table (name text, max_running int)
 language plpgsql
@@ -25,10 +26,7 @@ begin
 end
 $$;
 
-comment on function mdm._limits_of(mdm.aa_job) is
-  'The lock key and limits of a job, in the order in which a claim checks them, and how many running jobs each '
-  'allows. Private.';
-
+-- The kind or shared limit whose settings define p_limit, which is a name that _limits_of returns for this job.
 create or replace function mdm._limit_owner(p_job mdm.aa_job, p_limit text)
 returns text
 language sql
@@ -38,10 +36,7 @@ as $$
   select case mdm._limit_scope(p_limit) when 'key' then p_job.job_kind else split_part(p_limit, ' ', -1) end;
 $$;
 
-comment on function mdm._limit_owner(mdm.aa_job, text) is
-  'The kind or shared limit whose settings define p_limit, which is a name that _limits_of returns for this job. '
-  'Private.';
-
+-- The jobs that occupy this job's lock key now, because they are running or their handlers have not stopped yet.
 create or replace function mdm._holders_of_lock_key(p_job mdm.aa_job)
 returns table (id bigint, job_kind text)
 language plpgsql
@@ -55,10 +50,7 @@ begin
 end
 $$;
 
-comment on function mdm._holders_of_lock_key(mdm.aa_job) is
-  'The jobs that occupy this job''s lock key now, because they are running or their handlers have not stopped yet. '
-  'Private.';
-
+-- How many running jobs count against p_limit, which is a name that _limits_of returns for this job.
 create or replace function mdm._count_running(p_job mdm.aa_job, p_limit text)
 returns int
 language plpgsql
@@ -78,9 +70,7 @@ begin
 end
 $$;
 
-comment on function mdm._count_running(mdm.aa_job, text) is
-  'How many running jobs count against p_limit, which is a name that _limits_of returns for this job. Private.';
-
+-- Running jobs that exceed their lock key or a limit.
 -- Finds the lock keys and concurrency limits that have too many running jobs. To cover the concurrency limits, it takes
 -- each tenant's most recently claimed job in each kind, and checks the limits of that job. The opposite fault, a job
 -- that is blocked (parked) although it could run, is not reported, because the next sweep (_sweep.sql) wakes that job.
@@ -126,5 +116,3 @@ begin
           and l.max_running < mdm._count_running(r.job, l.name));
 end
 $$;
-
-comment on function mdm._limit_violations() is 'Running jobs that exceed their lock key or a limit. Private.';

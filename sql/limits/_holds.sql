@@ -3,6 +3,7 @@
 -- meanwhile, so that the next job does not overlap with that handler. The runner ends the hold through sync_holds. If
 -- the runner has died, the periodic sweep (_sweep.sql) deletes the hold. Writes aa_job_hold and aa_job_wake_up.
 
+-- Adds a hold for each of these running jobs that has a lock key or limit.
 -- Adds holds only for a live runner that has called sync_holds, and is therefore listed in aa_job_hold_runner. Any
 -- other worker would never end its holds.
 create or replace function mdm._add_holds(p_runner_id text, p_job_ids bigint[])
@@ -28,9 +29,8 @@ begin
 end
 $$;
 
-comment on function mdm._add_holds(text, bigint[]) is
-  'Adds a hold for each of these running jobs that has a lock key or limit. Private.';
-
+-- Deletes this runner's holds for p_lease_nos, and the holds of other runners that are not alive. Returns the IDs of
+-- their jobs; NULL = none.
 -- Deletes two sets of holds, skipping locked rows: those that the calling runner names, and all holds of other runners
 -- that are not alive. It then requests wake-ups for the lock keys and tenant limits that have become free. It builds
 -- those requests from the holds instead of calling _request_wake_ups, because the holds' jobs may have been deleted.
@@ -75,7 +75,3 @@ begin
   return v_job_ids;
 end
 $$;
-
-comment on function mdm._drop_holds(text, bigint[]) is
-  'Deletes this runner''s holds for p_lease_nos, and the holds of other runners that are not alive. Returns the IDs '
-  'of their jobs; NULL = none. Private.';

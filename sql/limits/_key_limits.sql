@@ -10,6 +10,7 @@
 -- A job whose key has no token is parked (_parking.sql) in the same queue as jobs that wait for the key to be free. The
 -- key's row of aa_job_lock also guards its bucket. These functions only read.
 
+-- The name "<limit> <key>" of a lock key within a kind or shared limit; NULL without a key.
 -- Inlined, like the next five.
 create or replace function mdm._name_with_key(p_name text, p_lock_key text)
 returns text
@@ -20,9 +21,7 @@ as $$
   select p_name || ' ' || p_lock_key;
 $$;
 
-comment on function mdm._name_with_key(text, text) is
-  'The name "<limit> <key>" of a lock key within a kind or shared limit; NULL without a key. Private.';
-
+-- The kind or shared limit in a limit's name.
 create or replace function mdm._owner_in_name(p_name text)
 returns text
 language sql
@@ -32,8 +31,7 @@ as $$
   select split_part(p_name, ' ', 1);
 $$;
 
-comment on function mdm._owner_in_name(text) is 'The kind or shared limit in a limit''s name. Private.';
-
+-- The lock key in a limit's name; NULL = none.
 create or replace function mdm._key_in_name(p_name text)
 returns text
 language sql
@@ -43,8 +41,7 @@ as $$
   select nullif(substr(p_name, length(split_part(p_name, ' ', 1)) + 2), '');
 $$;
 
-comment on function mdm._key_in_name(text) is 'The lock key in a limit''s name; NULL = none. Private.';
-
+-- The lock key of a bucket; NULL = none.
 create or replace function mdm._key_of_bucket(p_bucket mdm.aa_job_bucket)
 returns text
 language sql
@@ -54,8 +51,7 @@ as $$
   select nullif(substr(p_bucket.name, length(mdm._tenant_limit(p_bucket.tenant_id, p_bucket.job_kind)) + 2), '');
 $$;
 
-comment on function mdm._key_of_bucket(mdm.aa_job_bucket) is 'The lock key of a bucket; NULL = none. Private.';
-
+-- Whether a bucket is that of a lock key.
 -- A key's bucket is named "tenant <tenant> <limit> <key>". This must stay the expression of ix_aa_job_bucket_unused.
 create or replace function mdm._is_key_bucket(p_bucket mdm.aa_job_bucket)
 returns boolean
@@ -66,8 +62,7 @@ as $$
   select p_bucket.name like '% % % %';
 $$;
 
-comment on function mdm._is_key_bucket(mdm.aa_job_bucket) is 'Whether a bucket is that of a lock key. Private.';
-
+-- The cool-downs of lock keys in a kind or shared limit that end after p_after, the latest first.
 -- The scan goes backwards from the latest ends_at. So it finds the current cool-downs before it reaches the dead index
 -- entries of those that were replaced.
 create or replace function mdm._key_cool_downs(p_name text, p_after timestamptz)
@@ -84,9 +79,7 @@ as $$
   order by c.ends_at desc;
 $$;
 
-comment on function mdm._key_cool_downs(text, timestamptz) is
-  'The cool-downs of lock keys in a kind or shared limit that end after p_after, the latest first. Private.';
-
+-- A lock key in a limit, as a limit of its own; no row if the limit's keys have no buckets.
 -- Returns no row if the limit has no rate per lock key, and none of its keys has cooled down lately. Whether there is a
 -- row does not depend on which key is passed. So callers pass the empty key, which no job has, to ask whether any of
 -- the limit's keys can have a bucket.
@@ -135,9 +128,8 @@ begin
 end
 $$;
 
-comment on function mdm._limit_of_key(mdm._limit, text) is
-  'A lock key in a limit, as a limit of its own; no row if the limit''s keys have no buckets. Private.';
-
+-- Those of the kinds whose lock keys have buckets, which means that _limit_of_key returns a row for the kind's own
+-- limit or for its shared limit; NULL = none.
 -- Looks for cool-downs of keys once for each limit, however many of the kinds share that limit.
 create or replace function mdm._kinds_with_key_buckets(p_kinds mdm.aa_job_kind[])
 returns text[]
@@ -166,7 +158,3 @@ begin
       or array[k.job_kind, k.shared_limit] && f.names);
 end
 $$;
-
-comment on function mdm._kinds_with_key_buckets(mdm.aa_job_kind[]) is
-  'Those of the kinds whose lock keys have buckets, which means that _limit_of_key returns a row for the kind''s own '
-  'limit or for its shared limit; NULL = none. Private.';

@@ -12,6 +12,7 @@
 -- queue for all members. A member without a free worker would stop the others, and a member with a large backlog would
 -- delay them for hours.
 
+-- Whether a kind's own max_running and max_rate let another job start.
 create or replace function mdm._has_own_room(p_job_kind text)
 returns boolean
 language plpgsql
@@ -26,9 +27,7 @@ begin
 end
 $$;
 
-comment on function mdm._has_own_room(text) is
-  'Whether a kind''s own max_running and max_rate let another job start. Private.';
-
+-- The members of a shared limit that are neither paused nor stopped by a limit of their own.
 -- Inlined.
 create or replace function mdm._unhindered_members(p_shared_limit text, p_now timestamptz)
 returns table (job_kind text)
@@ -43,9 +42,8 @@ as $$
     and ((k.max_running is null and k.max_rate is null and not k.has_cool_downs) or mdm._has_own_room(k.job_kind));
 $$;
 
-comment on function mdm._unhindered_members(text, timestamptz) is
-  'The members of a shared limit that are neither paused nor stopped by a limit of their own. Private.';
-
+-- The members of these shared limits whose jobs a live runner could start now, each with that runner's tenants (NULL =
+-- all).
 create or replace function mdm._served_members(p_shared_limits text[])
 returns table (shared_limit text, job_kind text, tenant_ids uuid[])
 language plpgsql
@@ -64,10 +62,7 @@ begin
 end
 $$;
 
-comment on function mdm._served_members(text[]) is
-  'The members of these shared limits whose jobs a live runner could start now, each with that runner''s tenants '
-  '(NULL = all). Private.';
-
+-- For the tenants and shared limits of these jobs, the first waiting job of each member.
 -- When a job ends, the slot that it frees can also go to a job of another member, so the queues of all members have to
 -- be checked. _next_for_tenants identifies a queue by one of its jobs, and this finds such a job in each queue.
 create or replace function mdm._first_waiters_of_members(p_job_ids bigint[])
@@ -89,9 +84,7 @@ begin
 end
 $$;
 
-comment on function mdm._first_waiters_of_members(bigint[]) is
-  'For the tenants and shared limits of these jobs, the first waiting job of each member. Private.';
-
+-- Those of the waiting jobs that get the free slots of their tenants in their shared limits.
 -- Narrows the jobs that could be woken down to one for each free slot that their tenant has in the shared limit. For
 -- each job in p_ids, p_shared_frees has that number of slots at the same position. p_kinds are the kinds of the calling
 -- claim, if a claim is calling.
@@ -137,9 +130,8 @@ begin
 end
 $$;
 
-comment on function mdm._draw_members(bigint[], int[], text[], boolean) is
-  'Those of the waiting jobs that get the free slots of their tenants in their shared limits. Private.';
-
+-- Those of a claim's jobs for which their tenant has no slot left in their shared limit. p_kinds are the kinds that the
+-- claim serves.
 -- p_ids are jobs that have passed the check of their own kind's queue. For each, p_shared_frees has the number of free
 -- slots of its tenant in the shared limit, at the same position. A tenant's jobs get those slots in claim order.
 --
@@ -184,7 +176,3 @@ begin
     end);
 end
 $$;
-
-comment on function mdm._beyond_shared_slots(bigint[], int[], text[]) is
-  'Those of a claim''s jobs for which their tenant has no slot left in their shared limit. p_kinds are the kinds that '
-  'the claim serves. Private.';

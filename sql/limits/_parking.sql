@@ -8,6 +8,8 @@
 -- (_wake_up_requests.sql). The "sweep" periodically checks all limits, and finds the jobs for which there is no request
 -- (_sweep.sql). Writes aa_job and aa_job_wake_up.
 
+-- Adds requests, so that a claim checks the lock keys and tenant limits of these jobs after this transaction has
+-- committed.
 -- Any change to a job that can make another job the next on a lock key or tenant limit must call this, while the
 -- changed job still has that key. This function takes no lock. A job needs no request if it has no lock key and has
 -- neither waited nor run under a limit. If the job's kind has joined a shared limit, the tenant has a queue in each
@@ -38,10 +40,7 @@ begin
 end
 $$;
 
-comment on function mdm._request_wake_ups(bigint[]) is
-  'Adds requests, so that a claim checks the lock keys and tenant limits of these jobs after this transaction has '
-  'committed. Private.';
-
+-- Parks locked jobs behind their lock key (p_scope key) or tenant limit (p_scope tenant).
 -- Parking leaves a request for a wake-up, for two reasons. The job that blocks the parked one may be ending right now,
 -- in a transaction that cannot see the parking. And a job that was woken for a free slot of its tenant, but is now
 -- parked again, may leave that slot to another job. The jobs in p_settled_ids need no request: see _lock_jobs_ahead.
@@ -64,9 +63,7 @@ begin
 end
 $$;
 
-comment on function mdm._park_jobs(bigint[], text, bigint[]) is
-  'Parks locked jobs behind their lock key (p_scope key) or tenant limit (p_scope tenant). Private.';
-
+-- Parks up to p_limit due jobs behind those that this claim has just parked for a tenant limit, and returns how many.
 -- After a claim has parked jobs for a tenant limit, this parks that tenant's later due jobs of the same kind and
 -- priority, which cannot get a slot either. It is a shortcut for fair kinds, in which the tenants take turns. A tenant
 -- there may get only one job per turn. Without the shortcut, its backlog would be parked one job at a time, and in
@@ -125,10 +122,7 @@ begin
 end
 $$;
 
-comment on function mdm._park_jobs_behind(bigint[], bigint[], text[], int, timestamptz) is
-  'Parks up to p_limit due jobs behind those that this claim has just parked for a tenant limit, and returns how many. '
-  'Private.';
-
+-- Makes those of the jobs claimable that are parked for a limit of this scope, and returns how many.
 -- Gives each job its original due time back, and so its position among the jobs of all kinds. Then notifies idle
 -- runners. due_at and limited_by stay set, so the job also keeps its position in the limit's queue until it is claimed.
 create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text)
@@ -161,9 +155,7 @@ begin
 end
 $$;
 
-comment on function mdm._unpark_jobs(bigint[], text) is
-  'Makes those of the jobs claimable that are parked for a limit of this scope, and returns how many. Private.';
-
+-- The jobs that are next for the lock keys of these jobs; NULL = none.
 -- Lists the jobs that _next_jobs_of_key names for each key. A key that no job waits for is ruled out first, with one
 -- index lookup. That lookup is omitted for a key with floors, which are starting points that let a scan skip dead index
 -- entries (see floors/_floors.sql). Such a key has many dead entries, and the lookup would read them all. p_kinds and
@@ -204,9 +196,7 @@ begin
 end
 $$;
 
-comment on function mdm._next_for_keys(bigint[], text[], uuid[]) is
-  'The jobs that are next for the lock keys of these jobs; NULL = none. Private.';
-
+-- Wakes the jobs that are next for the lock keys of these jobs, and returns how many.
 create or replace function mdm._wake_keys(p_job_ids bigint[], p_kinds text[], p_tenant_ids uuid[])
 returns int
 language plpgsql
@@ -216,9 +206,7 @@ begin
 end
 $$;
 
-comment on function mdm._wake_keys(bigint[], text[], uuid[]) is
-  'Wakes the jobs that are next for the lock keys of these jobs, and returns how many. Private.';
-
+-- A waiting job for each free slot in the tenant limits of these jobs; NULL = none.
 -- For each tenant limit with n free slots, lists the waiting jobs in claim order, up to the nth that can really run
 -- (last_to_run). A job cannot run if other jobs have filled its lock key while it waited. Such a job does not count
 -- towards n, but it is listed and woken too, so that a claim parks it for the key instead.
@@ -268,9 +256,7 @@ begin
 end
 $$;
 
-comment on function mdm._next_for_tenants(bigint[], text[], boolean) is
-  'A waiting job for each free slot in the tenant limits of these jobs; NULL = none. Private.';
-
+-- Wakes a waiting job for each free slot in the tenant limits of these jobs, and returns how many.
 create or replace function mdm._wake_tenants(p_job_ids bigint[], p_kinds text[], p_is_sweep boolean)
 returns int
 language plpgsql
@@ -280,9 +266,7 @@ begin
 end
 $$;
 
-comment on function mdm._wake_tenants(bigint[], text[], boolean) is
-  'Wakes a waiting job for each free slot in the tenant limits of these jobs, and returns how many. Private.';
-
+-- Wakes the jobs that are next for the lock keys and limits of these jobs, whose attempts have just ended.
 -- Called when attempts end, to pass their lock keys and slots on to the next jobs in the same transaction. This
 -- function does not lock the limits, so it blocks no claim and no other completion. The price is that it can miss a job
 -- that a claim is parking at the same moment, so it also leaves a request for a later claim to check those limits
@@ -326,6 +310,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._wake_next(bigint[]) is
-  'Wakes the jobs that are next for the lock keys and limits of these jobs, whose attempts have just ended. Private.';

@@ -8,6 +8,7 @@
 -- A row counts only while its run is unfinished, so a new way to end a job needs no code here. When a successor without
 -- the key ends, the sweep wakes the next run. Writes aa_job_schedule_run.
 
+-- Returns the unfinished job of each run that keeps this lock key, or NULL if there is none.
 -- The schedule's own columns add the runs that have no row: one that began while overlap was allowed, and one whose
 -- wait was in flight during an upgrade.
 create or replace function mdm._runs_keeping_key(p_tenant_id uuid, p_lock_key text)
@@ -38,9 +39,7 @@ begin
 end
 $$;
 
-comment on function mdm._runs_keeping_key(uuid, text) is
-  'Returns the unfinished job of each run that keeps this lock key, or NULL if there is none. Private.';
-
+-- Returns whether a job belongs to one of the runs from _runs_keeping_key, or descends from one.
 -- Closed waits count too, because a child goes on after its parent's timeout. UNION ends a cycle.
 create or replace function mdm._is_in_family(p_job_id bigint, p_run_ids bigint[])
 returns boolean
@@ -60,9 +59,7 @@ begin
 end
 $$;
 
-comment on function mdm._is_in_family(bigint, bigint[]) is
-  'Returns whether a job belongs to one of the runs from _runs_keeping_key, or descends from one. Private.';
-
+-- Returns all the jobs for which _is_in_family is true.
 create or replace function mdm._family_of(p_run_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -85,8 +82,7 @@ begin
 end
 $$;
 
-comment on function mdm._family_of(bigint[]) is 'Returns all the jobs for which _is_in_family is true. Private.';
-
+-- Returns each kind's first due jobs that may take a kept lock key, and their blocker under strict_order.
 -- Repeats step 2 of _next_jobs_of_key as if the key had only the jobs of the family. That goes for strict_order too:
 -- an older run that is held back must not block the run that it waits for.
 --
@@ -147,9 +143,7 @@ begin
 end
 $$;
 
-comment on function mdm._candidates_in_family(uuid, text, bigint[], mdm._key_rules, mdm._floor[]) is
-  'Returns each kind''s first due jobs that may take a kept lock key, and their blocker under strict_order. Private.';
-
+-- Returns whether a job with the lock key of a schedule descends from a run that keeps that key.
 -- A parent's item names the latest job of its child.
 create or replace function mdm._descends_from_run(p_job mdm.aa_job)
 returns boolean
@@ -168,9 +162,7 @@ begin
 end
 $$;
 
-comment on function mdm._descends_from_run(mdm.aa_job) is
-  'Returns whether a job with the lock key of a schedule descends from a run that keeps that key. Private.';
-
+-- Returns whether the workflow of a job with the lock key of a schedule began in another kind.
 -- An application may give the key to other work, which must not stop the schedule for as long as it waits. The
 -- idempotency key identifies a run from before the schedule's kind was changed.
 create or replace function mdm._only_shares_schedule_key(p_job mdm.aa_job)
@@ -189,9 +181,7 @@ begin
 end
 $$;
 
-comment on function mdm._only_shares_schedule_key(mdm.aa_job) is
-  'Returns whether the workflow of a job with the lock key of a schedule began in another kind. Private.';
-
+-- Lets the run of a locked job, which has waited or continued, keep the lock key of its schedule.
 -- Each new row clears away a few rows of runs that have ended.
 create or replace function mdm._keep_schedule_key(p_job mdm.aa_job)
 returns void
@@ -222,6 +212,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._keep_schedule_key(mdm.aa_job) is
-  'Lets the run of a locked job, which has waited or continued, keep the lock key of its schedule. Private.';

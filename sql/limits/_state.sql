@@ -2,6 +2,7 @@
 -- waiting under them, and how many slots are free. A slot is the capacity for one running job. Running jobs are counted
 -- each time, so there is no counter that a crash could leave wrong. These functions only read.
 
+-- The first p_count jobs that wait for a tenant limit or lock key, in claim order.
 -- Reads a limit's "queue", the jobs that wait for it. The queue includes the parked jobs, which are hidden from claims
 -- (_parking.sql), and those that have been woken but not claimed yet, so a woken job keeps its position. While an old
 -- snapshot keeps dead index entries from being removed, the scan starts at the limit's floors to skip them
@@ -30,9 +31,7 @@ as $$
   limit p_count;
 $$;
 
-comment on function mdm._waiting_jobs(text, int) is
-  'The first p_count jobs that wait for a tenant limit or lock key, in claim order. Private.';
-
+-- The first job in a tenant's queue of each of these kinds.
 -- Inlined.
 create or replace function mdm._first_waiting_jobs(p_tenant_id uuid, p_job_kinds text[])
 returns table (id bigint)
@@ -45,9 +44,7 @@ as $$
   cross join lateral mdm._waiting_jobs(mdm._tenant_limit(p_tenant_id, k.job_kind), 1) w;
 $$;
 
-comment on function mdm._first_waiting_jobs(uuid, text[]) is
-  'The first job in a tenant''s queue of each of these kinds. Private.';
-
+-- One row for each running job of a kind, and for each hold that has outlasted its lease.
 -- Includes the jobs that row-level security hides from a login that is restricted to some tenants, because they count
 -- against the kind's limit too. A "hold" stands for a job that has ended while its handler still runs (_holds.sql).
 create or replace function mdm._running_jobs(p_job_kind text)
@@ -77,9 +74,7 @@ begin
 end
 $$;
 
-comment on function mdm._running_jobs(text) is
-  'One row for each running job of a kind, and for each hold that has outlasted its lease. Private.';
-
+-- How many jobs of this kind a tenant may run at once; NULL = no limit.
 -- Returns the concurrency limit that is set for this tenant, or else the kind's max_running_per_tenant. NULL means that
 -- callers need not check the tenant at all. In two cases they must check it although it has no concurrency limit, so
 -- the result is _unlimited() instead of NULL:
@@ -100,9 +95,7 @@ as $$
     end);
 $$;
 
-comment on function mdm._tenant_max_running(mdm.aa_job_kind, uuid, text) is
-  'How many jobs of this kind a tenant may run at once; NULL = no limit. Private.';
-
+-- How many of a tenant's jobs a limit lets run at once; NULL = any number.
 -- Inlined.
 create or replace function mdm._max_running_of_tenant(p_limit mdm._limit, p_tenant_id uuid)
 returns int
@@ -113,9 +106,8 @@ as $$
   select coalesce((p_limit.tenant_max_running ->> p_tenant_id::text)::int, p_limit.max_running_per_tenant);
 $$;
 
-comment on function mdm._max_running_of_tenant(mdm._limit, uuid) is
-  'How many of a tenant''s jobs a limit lets run at once; NULL = any number. Private.';
-
+-- Groups these jobs by tenant and kind, and counts the free slots of each group. shared_free is NULL unless a shared
+-- limit restricts the tenant.
 -- Groups jobs by their queue, which is that of their tenant and kind, and counts the free slots of each queue. Under
 -- one limit, a tenant's free slots are the number of jobs that it may run at once minus its running jobs, but no more
 -- than the tokens that its rate has left. A kind can be under two limits, its own and a shared one, and "free" is the
@@ -178,10 +170,7 @@ begin
 end
 $$;
 
-comment on function mdm._free_slots_of_queues(bigint[]) is
-  'Groups these jobs by tenant and kind, and counts the free slots of each group. shared_free is NULL unless a shared '
-  'limit restricts the tenant. Private.';
-
+-- How many more jobs a limit's max_running, max_rate and cool-down allow now; NULL = any number.
 create or replace function mdm._free_kind_slots(p_limit mdm._limit)
 returns bigint
 language plpgsql
@@ -202,9 +191,9 @@ begin
 end
 $$;
 
-comment on function mdm._free_kind_slots(mdm._limit) is
-  'How many more jobs a limit''s max_running, max_rate and cool-down allow now; NULL = any number. Private.';
-
+-- Returns the lock keys and tenant limits of these jobs as three parallel arrays: the job, the limit's name, and its
+-- row of aa_job_lock. Also returns whether any job has a lock key, whether any has a tenant limit, those of the jobs'
+-- kinds that have max_running, and the jobs' shared limits. The arrays are NULL or empty if there is nothing to list.
 -- Lists the limits of a batch in one statement, so that callers can take all the locks at once and skip the checks that
 -- no job needs. A job that has both a lock key and a tenant limit appears twice in the arrays.
 create or replace function mdm._limits_to_lock(
@@ -245,9 +234,3 @@ begin
   from job j;
 end
 $$;
-
-comment on function mdm._limits_to_lock(bigint[]) is
-  'Returns the lock keys and tenant limits of these jobs as three parallel arrays: the job, the limit''s name, and '
-  'its row of aa_job_lock. Also returns whether any job has a lock key, whether any has a tenant limit, those of the '
-  'jobs'' kinds that have max_running, and the jobs'' shared limits. The arrays are NULL or empty if there is nothing '
-  'to list. Private.';

@@ -9,6 +9,7 @@
 -- Rejected: relying on the usual claim order to keep these jobs in sequence. That order goes by available_at, which
 -- every retry and snooze changes.
 
+-- The kinds with strict_order; NULL = none.
 create or replace function mdm._strict_kinds()
 returns text[]
 language plpgsql
@@ -20,8 +21,7 @@ begin
 end
 $$;
 
-comment on function mdm._strict_kinds() is 'The kinds with strict_order; NULL = none. Private.';
-
+-- Whether this job of a kind with strict_order is dead, and keeps the later jobs of its lock key waiting.
 -- A dead job blocks its key because an operator may still replay it. The exception is a dead job whose idempotency key
 -- has since been used by a newer job: the dead job cannot be replayed, so nothing waits for it. Inlined.
 create or replace function mdm._is_dead_blocker(p_job mdm.aa_job)
@@ -36,9 +36,7 @@ as $$
       or (mdm._newest_of_key(p_job.tenant_id, p_job.job_kind, p_job.idempotency_key)).o_key_no = p_job.key_no);
 $$;
 
-comment on function mdm._is_dead_blocker(mdm.aa_job) is
-  'Whether this job of a kind with strict_order is dead, and keeps the later jobs of its lock key waiting. Private.';
-
+-- Whether a job is the callback of a batch that still has pending or running jobs.
 -- The "members" here are the jobs of a batch, for which the batch's callback waits (see waits/).
 create or replace function mdm._has_unfinished_members(p_job_id bigint)
 returns boolean
@@ -62,9 +60,7 @@ begin
 end
 $$;
 
-comment on function mdm._has_unfinished_members(bigint) is
-  'Whether a job is the callback of a batch that still has pending or running jobs. Private.';
-
+-- Whether this pending, running or dead job of a kind with strict_order keeps later jobs waiting.
 -- Every pending, running or dead job of a strict kind can be the blocker, with two exceptions. A dead job does not
 -- block if it cannot be replayed. A batch's callback does not block while the batch has unfinished jobs. The callback
 -- has a lower ID than those jobs, so if they shared its lock key, they would wait for the callback, and the callback
@@ -83,9 +79,8 @@ as $$
   end;
 $$;
 
-comment on function mdm._may_block(mdm.aa_job) is
-  'Whether this pending, running or dead job of a kind with strict_order keeps later jobs waiting. Private.';
-
+-- The blocker of a lock key (NULL if it has none), and its due time if it is pending. p_kinds and p_first_ids are the
+-- result of _kinds_of_key.
 -- Finds the oldest job that may block in each strict kind on the key, and returns the one with the lowest ID. That
 -- takes one index probe for each such kind, however many jobs wait.
 create or replace function mdm._first_strict_job(
@@ -120,10 +115,7 @@ begin
 end
 $$;
 
-comment on function mdm._first_strict_job(uuid, text, text[], bigint[], text[]) is
-  'The blocker of a lock key (NULL if it has none), and its due time if it is pending. p_kinds and p_first_ids are '
-  'the result of _kinds_of_key. Private.';
-
+-- The first p_limit (NULL = all) dead jobs of a kind with strict_order that block their lock key.
 create or replace function mdm._dead_blockers(p_job_kind text, p_limit int)
 returns table (id bigint, tenant_id uuid, lock_key text)
 language plpgsql
@@ -148,9 +140,7 @@ begin
 end
 $$;
 
-comment on function mdm._dead_blockers(text, int) is
-  'The first p_limit (NULL = all) dead jobs of a kind with strict_order that block their lock key. Private.';
-
+-- Counts the pending jobs that cannot start until a dead job is replayed, cancelled or discarded.
 create or replace function mdm._count_blocked_jobs()
 returns table (tenant_id uuid, job_kind text, jobs bigint)
 language plpgsql
@@ -177,6 +167,3 @@ begin
     group by b.tenant_id, w.job_kind;
 end
 $$;
-
-comment on function mdm._count_blocked_jobs() is
-  'Counts the pending jobs that cannot start until a dead job is replayed, cancelled or discarded. Private.';

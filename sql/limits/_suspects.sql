@@ -8,6 +8,7 @@
 -- wakes it. The periodic sweep (_sweep.sql) only sets available_at back to the due time. That gives the job its old
 -- position in the claim order, or ends the postponement early. Writes aa_job.
 
+-- The limited_by of a job that is postponed after crashes.
 -- Inlined.
 create or replace function mdm._suspects_queue()
 returns text
@@ -18,8 +19,7 @@ as $$
   select 'suspects'::text;
 $$;
 
-comment on function mdm._suspects_queue() is 'The limited_by of a job that is postponed after crashes. Private.';
-
+-- The suspects that are postponed, or woken and not yet claimed.
 -- Inlined. The ORDER BY makes the planner use ix_aa_job_waiting.
 create or replace function mdm._queued_suspects()
 returns table (id bigint, job_kind text, tenant_id uuid, available_at timestamptz)
@@ -37,8 +37,8 @@ as $$
   offset 0;
 $$;
 
-comment on function mdm._queued_suspects() is 'The suspects that are postponed, or woken and not yet claimed. Private.';
-
+-- Postpones those of these locked jobs that are pending and due. The first job in the array is postponed by
+-- p_first_delay, and each further one by p_gap more.
 create or replace function mdm._postpone_suspects(p_job_ids bigint[], p_first_delay interval, p_gap interval)
 returns void
 language plpgsql
@@ -55,10 +55,7 @@ begin
 end
 $$;
 
-comment on function mdm._postpone_suspects(bigint[], interval, interval) is
-  'Postpones those of these locked jobs that are pending and due. The first job in the array is postponed by '
-  'p_first_delay, and each further one by p_gap more. Private.';
-
+-- The jobs of a worker that have been in several crashes.
 create or replace function mdm._running_suspects(p_worker_id text)
 returns setof mdm.aa_job
 language plpgsql
@@ -75,8 +72,7 @@ begin
 end
 $$;
 
-comment on function mdm._running_suspects(text) is 'The jobs of a worker that have been in several crashes. Private.';
-
+-- Wakes the postponed suspects that the calling claim may start, and returns how many.
 -- Wakes the suspects whose postponement has ended. If the calling worker is not running any suspect, it need not wait
 -- for that: the next suspect of each of its kinds is woken at once. So short jobs are hardly delayed, and a worker that
 -- exits after an empty claim leaves no suspect behind.
@@ -115,6 +111,3 @@ begin
   return v_count;
 end
 $$;
-
-comment on function mdm._wake_suspects(text, text[], uuid[]) is
-  'Wakes the postponed suspects that the calling claim may start, and returns how many. Private.';

@@ -17,6 +17,8 @@
 -- mdm.sweep_is_slow says whether its last sweep was slow, and mdm.sweep_seconds how long that took. After a slow piece
 -- there is also a "shared pause", which is stored in aa_job_sweep and applies to all sessions of the binding.
 
+-- The upper bound for a pause between sweeps. A pause that ends further in the future means that the clock was set
+-- back, and is ignored.
 create or replace function mdm._longest_sweep_pause()
 returns interval
 language sql
@@ -26,10 +28,8 @@ as $$
   select interval '10 seconds';
 $$;
 
-comment on function mdm._longest_sweep_pause() is
-  'The upper bound for a pause between sweeps. A pause that ends further in the future means that the clock was set '
-  'back, and is ignored. Private.';
-
+-- The longest pause after a piece that took up to a tenth of a second. During a shared pause, sessions still serve
+-- requests for wake-ups at this interval.
 create or replace function mdm._usual_sweep_pause()
 returns interval
 language sql
@@ -39,10 +39,7 @@ as $$
   select interval '0.5 seconds';
 $$;
 
-comment on function mdm._usual_sweep_pause() is
-  'The longest pause after a piece that took up to a tenth of a second. During a shared pause, sessions still serve '
-  'requests for wake-ups at this interval. Private.';
-
+-- Whether this session's pause between sweeps ended at least p_overdue_by ago.
 create or replace function mdm._is_sweep_due(p_overdue_by interval)
 returns boolean
 language sql
@@ -51,9 +48,7 @@ as $$
     between -p_overdue_by and mdm._longest_sweep_pause()) is not true;
 $$;
 
-comment on function mdm._is_sweep_due(interval) is
-  'Whether this session''s pause between sweeps ended at least p_overdue_by ago. Private.';
-
+-- Whether the caller wants a sweep whatever it costs.
 create or replace function mdm._is_sweep_forced()
 returns boolean
 language sql
@@ -63,8 +58,7 @@ as $$
   select current_setting('mdm.sweep', true) is not distinct from 'always';
 $$;
 
-comment on function mdm._is_sweep_forced() is 'Whether the caller wants a sweep whatever it costs. Private.';
-
+-- Whether a claim that has found no job sweeps.
 -- A claim that found no job sweeps if the session's pause is over, or if the caller has forced a sweep. If the caller
 -- does not keep polling, the claim sweeps even during the pause, unless sweeps are slow. The reason is that such a
 -- caller may take an empty claim as the end of its work, and would leave parked jobs behind.
@@ -79,8 +73,7 @@ begin
 end
 $$;
 
-comment on function mdm._should_empty_claim_sweep(boolean) is 'Whether a claim that has found no job sweeps. Private.';
-
+-- Sets when this session sweeps next.
 create or replace function mdm._set_sweep_timer(p_until timestamptz, p_is_slow boolean)
 returns void
 language plpgsql
@@ -91,8 +84,7 @@ begin
 end
 $$;
 
-comment on function mdm._set_sweep_timer(timestamptz, boolean) is 'Sets when this session sweeps next. Private.';
-
+-- Stores when and where the sessions of a binding (0 = all tenants) sweep next.
 -- Replaces the binding's row of aa_job_sweep with a delete and an insert, because an update would wait for another
 -- sweep's transaction. Readers take the latest row.
 create or replace function mdm._store_sweep_position(p_binding bigint, p_paused_until timestamptz, p_resume_after text)
@@ -113,9 +105,7 @@ exception
 end
 $$;
 
-comment on function mdm._store_sweep_position(bigint, timestamptz, text) is
-  'Stores when and where the sessions of a binding (0 = all tenants) sweep next. Private.';
-
+-- The latest row of aa_job_sweep for a binding.
 create or replace function mdm._sweep_position(p_binding bigint)
 returns mdm.aa_job_sweep
 language plpgsql
@@ -133,8 +123,8 @@ begin
 end
 $$;
 
-comment on function mdm._sweep_position(bigint) is 'The latest row of aa_job_sweep for a binding. Private.';
-
+-- Starts the pause after a piece that took p_duration. After a slow piece, or one of a large sweep (p_is_large), stores
+-- the pause and the position in aa_job_sweep for all sessions of the binding.
 -- Starts the pause after a piece. The pause is 100 times the piece's duration up to half a second, or five times the
 -- duration if that is longer, and never exceeds _longest_sweep_pause. So fast sweeps take about 1% of a session's time,
 -- and slow ones about a sixth. The pause after a slow or large piece is stored in aa_job_sweep, where it applies to all
@@ -167,10 +157,8 @@ begin
 end
 $$;
 
-comment on function mdm._pause_sweeps(interval, boolean, bigint, text) is
-  'Starts the pause after a piece that took p_duration. After a slow piece, or one of a large sweep (p_is_large), '
-  'stores the pause and the position in aa_job_sweep for all sessions of the binding. Private.';
-
+-- Returns where the next piece starts, and whether this session may do it. It may not during a shared pause, or while
+-- another session is doing that piece.
 -- Reads the shared pause and position from aa_job_sweep, and tries to lock that row once the pause is over. Runners
 -- that received the same notification claim at the same moment, and the lock lets only one of them do the next piece.
 -- If the pause ended more than c_grace ago, a session may sweep without the lock. Otherwise a claim that has the lock,
@@ -205,10 +193,9 @@ begin
 end
 $$;
 
-comment on function mdm._try_lock_sweep(bigint) is
-  'Returns where the next piece starts, and whether this session may do it. It may not during a shared pause, or '
-  'while another session is doing that piece. Private.';
-
+-- Ends delays of throttled jobs, drops holds, and wakes suspects and parked jobs. o_changes counts them all, and is
+-- NULL after an error. o_visited counts the lock keys and tenant limits that were checked. o_resume_after is where to
+-- continue, or NULL at the end.
 -- First does three other tasks. It ends the delays of throttled jobs that have let others go first
 -- (_throttling_delays.sql), frees the keys and slots that dead runners still hold (_holds.sql), and wakes the jobs that
 -- were postponed after crashes (_suspects.sql).
@@ -268,11 +255,7 @@ exception
 end
 $$;
 
-comment on function mdm._sweep_piece(text, text[], uuid[], text, timestamptz) is
-  'Ends delays of throttled jobs, drops holds, and wakes suspects and parked jobs. o_changes counts them all, and is '
-  'NULL after an error. o_visited counts the lock keys and tenant limits that were checked. o_resume_after is where '
-  'to continue, or NULL at the end. Private.';
-
+-- Starts the pause after a cancelled sweep. p_flagged is the odd value of mdm.aa_job_sweep_cancels.
 -- Pauses the sweeps of all sessions after a sweep was cancelled, as by a statement_timeout. From the third cancel in a
 -- row on, it also records an error. The first claim after a cancel calls this instead of sweeping, so that it is not
 -- cancelled too, and can return its jobs.
@@ -304,9 +287,8 @@ begin
 end
 $$;
 
-comment on function mdm._pause_cancelled_sweeps(bigint, timestamptz) is
-  'Starts the pause after a cancelled sweep. p_flagged is the odd value of mdm.aa_job_sweep_cancels. Private.';
-
+-- Does the next piece of a sweep, or a whole sweep. Returns the number of changes as _sweep_piece counts them (NULL
+-- after an error), and whether it has swept at all.
 -- Normally does one piece, and then starts the next pause. It does nothing if sweeps are paused, or if another session
 -- is doing that piece.
 --
@@ -358,10 +340,9 @@ begin
 end
 $$;
 
-comment on function mdm._continue_sweep(bigint, text, text[], uuid[], boolean, timestamptz) is
-  'Does the next piece of a sweep, or a whole sweep. Returns the number of changes as _sweep_piece counts them (NULL '
-  'after an error), and whether it has swept at all. Private.';
-
+-- Serves requests for wake-ups, and does the next piece of a sweep, or a whole sweep (p_is_whole): drops the holds of
+-- runners that are not alive, and wakes the jobs that may run. Returns the number of changes: delays of throttled jobs
+-- ended, holds dropped and jobs woken. The other arguments are those of the calling claim.
 -- Serves the requests for wake-ups, and then goes on with the sweep. The shared pause does not apply to requests,
 -- because more workers produce more requests, and so must also serve more. If requests are left when the time is up,
 -- the session's next claim goes on with them. The time limit for requests counts from the start of the statement,
@@ -417,8 +398,3 @@ exception
     raise;
 end
 $$;
-
-comment on function mdm._sweep(text, text[], uuid[], boolean) is
-  'Serves requests for wake-ups, and does the next piece of a sweep, or a whole sweep (p_is_whole): drops the holds of '
-  'runners that are not alive, and wakes the jobs that may run. Returns the number of changes: delays of throttled '
-  'jobs ended, holds dropped and jobs woken. The other arguments are those of the calling claim. Private.';

@@ -3,6 +3,7 @@
 -- those delays. The table aa_job_refusal has a row for each throttled job, which describes the last time that it was
 -- throttled. Writes aa_job and aa_job_refusal.
 
+-- The rows of aa_job_refusal for a kind's throttled jobs that are still waiting for a delay of their own to end.
 -- A delay counts only while the job's available_at still equals the end of the delay. So it is void once anything else,
 -- such as run_job_now, has changed that time. Inlined, like the next.
 create or replace function mdm._throttling_delays(p_job_kind text, p_now timestamptz)
@@ -18,10 +19,8 @@ as $$
     and (select j.status = 'pending' and j.available_at = r.delayed_until from mdm.aa_job j where j.id = r.job_id);
 $$;
 
-comment on function mdm._throttling_delays(text, timestamptz) is
-  'The rows of aa_job_refusal for a kind''s throttled jobs that are still waiting for a delay of their own to end. '
-  'Private.';
-
+-- The jobs of a kind or shared limit that succeeded after p_since: the latest 1,000 of each kind. is_last_sampled marks
+-- a kind's 1,000th job, before which there may be more.
 create or replace function mdm._recently_done_jobs(p_limit_name text, p_since timestamptz)
 returns table (tenant_id uuid, lock_key text, claimed_at timestamptz, is_last_sampled boolean)
 language sql
@@ -38,10 +37,7 @@ as $$
     limit 1000) d;
 $$;
 
-comment on function mdm._recently_done_jobs(text, timestamptz) is
-  'The jobs of a kind or shared limit that succeeded after p_since: the latest 1,000 of each kind. is_last_sampled '
-  'marks a kind''s 1,000th job, before which there may be more. Private.';
-
+-- Makes these throttled jobs due now, except locked ones, and returns how many.
 -- This function never waits. It skips locked jobs, and a row of aa_job_refusal is changed only by a session that has
 -- locked the row's job.
 create or replace function mdm._end_throttling_delays(p_throttlings mdm.aa_job_refusal[])
@@ -76,9 +72,7 @@ begin
 end
 $$;
 
-comment on function mdm._end_throttling_delays(mdm.aa_job_refusal[]) is
-  'Makes these throttled jobs due now, except locked ones, and returns how many. Private.';
-
+-- Ends the delays of throttled jobs that stand aside, if another job has succeeded since. Returns how many.
 -- A job "stands aside" when it is unclear whether the provider throttles only this job or all jobs: it is delayed so
 -- that other jobs get a try. This function ends its delay once another job has succeeded within the scope of its
 -- cool-down: the whole limit, a tenant or a lock key. That other job must have been claimed after the throttling,
@@ -123,9 +117,8 @@ begin
 end
 $$;
 
-comment on function mdm._end_standing_aside() is
-  'Ends the delays of throttled jobs that stand aside, if another job has succeeded since. Returns how many. Private.';
-
+-- When the next delay of a throttled job of this kind and these tenants (NULL = all) ends, if that is within two
+-- minutes.
 -- A claim reports when its next job will be due, and a runner with --drain waits for that time before it exits. The
 -- runner should wait for a job that merely happened to be throttled twice, but not for a delay of hours. So only delays
 -- that end within two minutes are reported.
@@ -142,7 +135,3 @@ as $$
   order by r.delayed_until
   limit 1;
 $$;
-
-comment on function mdm._next_throttled_job_due(text, uuid[], timestamptz) is
-  'When the next delay of a throttled job of this kind and these tenants (NULL = all) ends, if that is within two '
-  'minutes. Private.';

@@ -17,6 +17,7 @@
 -- stayed open, it would stop all other keys that hash to the same lock. Also rejected: keeping a list of recently
 -- changed keys in the session. That list is lost behind a connection pooler, and misses a change that commits late.
 
+-- The latest row of aa_job_wake_up_scan for a binding.
 -- A scan for requests normally starts at the oldest, which is slow in two cases. While an old snapshot is open, as
 -- during a backup, the requests that were served stay behind as dead index entries. And a login that row-level security
 -- restricts to a set of tenants (its "binding") has to read past the requests of other tenants, which pile up if those
@@ -42,8 +43,7 @@ begin
 end
 $$;
 
-comment on function mdm._last_wake_up_scan(bigint) is 'The latest row of aa_job_wake_up_scan for a binding. Private.';
-
+-- Records that all of a binding's requests that are visible in p_snapshot have been served.
 -- The position consists of p_snapshot's xmax and the transactions that it lists as open. The next scan reads only the
 -- requests of those transactions, and of all from xmax on. So p_snapshot must have been taken before the scan that has
 -- just ended. That scan has not served the requests of its own transaction, which a snapshot does not list as open, so
@@ -61,9 +61,7 @@ begin
 end
 $$;
 
-comment on function mdm._store_wake_up_scan(bigint, pg_snapshot) is
-  'Records that all of a binding''s requests that are visible in p_snapshot have been served. Private.';
-
+-- Deletes up to p_limit rows of aa_job_wake_up_scan, unless an old snapshot is still open, and returns how many.
 -- Maintenance calls this.
 create or replace function mdm._drop_wake_up_scans(p_limit int)
 returns int
@@ -89,10 +87,9 @@ begin
 end
 $$;
 
-comment on function mdm._drop_wake_up_scans(int) is
-  'Deletes up to p_limit rows of aa_job_wake_up_scan, unless an old snapshot is still open, and returns how many. '
-  'Private.';
-
+-- Deletes a batch of requests, starting at p_scan (NULL = the oldest) and skipping locked ones. Returns whether more
+-- may be left. Each requested lock key or tenant limit that may have a job to wake is returned as the ID of one of its
+-- jobs.
 -- Deletes the oldest requests, and finds a waiting job for each limit that they name. Most of those limits have no
 -- waiting job, and finding that out costs one index lookup. A login that is restricted to some tenants takes only their
 -- requests, because it can wake no other jobs. No transaction takes its own requests, because those have to be checked
@@ -150,11 +147,7 @@ begin
 end
 $$;
 
-comment on function mdm._take_wake_ups(mdm.aa_job_wake_up_scan, boolean) is
-  'Deletes a batch of requests, starting at p_scan (NULL = the oldest) and skipping locked ones. Returns whether more '
-  'may be left. Each requested lock key or tenant limit that may have a job to wake is returned as the ID of one of '
-  'its jobs. Private.';
-
+-- Those of the jobs that are parked for a limit of this scope.
 create or replace function mdm._still_parked(p_ids bigint[], p_scope text)
 returns bigint[]
 language plpgsql
@@ -171,9 +164,8 @@ begin
 end
 $$;
 
-comment on function mdm._still_parked(bigint[], text) is
-  'Those of the jobs that are parked for a limit of this scope. Private.';
-
+-- Wakes the jobs that are next for the requested lock keys and tenant limits. Returns how many it woke, and whether
+-- requests remain that the next claim should serve at once. p_kinds and p_tenant_ids are those of the calling claim.
 -- Serves batches of requests until there are no more or p_deadline has passed. If a job to wake is locked, its limit
 -- gets a new request, because the transaction that has the lock may end without changing the job, and would then leave
 -- no request. In that case o_has_more is false, because the caller would otherwise keep retrying for as long as the job
@@ -247,8 +239,3 @@ exception
     o_has_more := false;
 end
 $$;
-
-comment on function mdm._serve_wake_ups(bigint, text[], uuid[], timestamptz) is
-  'Wakes the jobs that are next for the requested lock keys and tenant limits. Returns how many it woke, and whether '
-  'requests remain that the next claim should serve at once. p_kinds and p_tenant_ids are those of the calling claim. '
-  'Private.';

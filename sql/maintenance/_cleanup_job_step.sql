@@ -1,3 +1,4 @@
+-- Step function of cleanup_jobs. Calls mdm.cleanup_step once, and returns true if nothing is left.
 -- Lets maintenance run as a job of the engine's own kind, cleanup_jobs.
 create or replace function mdm._cleanup_job_step(p_job mdm.aa_job)
 returns boolean
@@ -5,6 +6,3 @@ language sql
 as $$
   select not mdm.cleanup_step();
 $$;
-
-comment on function mdm._cleanup_job_step(mdm.aa_job) is
-  'Step function of cleanup_jobs. Calls mdm.cleanup_step once, and returns true if nothing is left. Private.';

@@ -33,6 +33,7 @@ comment on function mdm._check_cron() is
   'Raises MJ007 unless pg_cron is installed and the role may run maintenance with it. Runs with the caller''s '
   'privileges.';
 
+-- Returns the pg_cron jobs that schedule_cleanup creates.
 -- Each command is a single statement. Several would run in one transaction, where a procedure cannot commit.
 create or replace function mdm._cron_entries()
 returns table (job_name text, schedule text, command text)

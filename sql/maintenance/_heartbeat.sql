@@ -3,6 +3,7 @@
 -- Rejected: timeouts in extend_jobs, finish_job or recovery. SQL counts from the claim, but a runner prefetches jobs
 -- and counts from their start. Extending every lease of a worker would keep a job alive whose claim it never received.
 
+-- Raises MJ005 for invalid arguments of a heartbeat.
 create or replace function mdm._check_heartbeat(
   p_worker_id text,
   p_kinds text[],
@@ -41,9 +42,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_heartbeat(text, text[], bigint[], bigint[], jsonb) is
-  'Raises MJ005 for invalid arguments of a heartbeat. Private.';
-
+-- Announces a worker if its registration has changed or is 20 seconds old.
 -- Most calls write nothing, because every enqueue reads the registry and would have to pass its dead rows.
 create or replace function mdm._keep_registered(p_worker_id text, p_kinds text[], p_options jsonb)
 returns void
@@ -75,9 +74,7 @@ exception
 end
 $$;
 
-comment on function mdm._keep_registered(text, text[], jsonb) is
-  'Announces a worker if its registration has changed or is 20 seconds old. Private.';
-
+-- Ends the holds of a worker, except those of these leases and of its latest claims.
 -- A handler has stopped when its lease is no longer named. But a job can be cancelled before the answer to its claim
 -- has arrived, so the hold of a recent claim stays.
 create or replace function mdm._end_stopped_holds(p_worker_id text, p_lease_nos bigint[])
@@ -101,9 +98,7 @@ begin
 end
 $$;
 
-comment on function mdm._end_stopped_holds(text, bigint[]) is
-  'Ends the holds of a worker, except those of these leases and of its latest claims. Private.';
-
+-- Fails an attempt whose handler is still running, and keeps its lock key and limits in a hold.
 -- A locked job is left to the next heartbeat.
 create or replace function mdm._time_out(p_worker_id text, p_job_id bigint, p_lease_no bigint, p_error text)
 returns void
@@ -129,9 +124,7 @@ exception
 end
 $$;
 
-comment on function mdm._time_out(text, bigint, bigint, text) is
-  'Fails an attempt whose handler is still running, and keeps its lock key and limits in a hold. Private.';
-
+-- Extends the leases that need it, and times out late attempts. Returns the reason for each that must stop.
 create or replace function mdm._keep_leases(p_worker_id text, p_job_ids bigint[], p_lease_nos bigint[])
 returns jsonb
 language plpgsql
@@ -184,9 +177,7 @@ begin
 end
 $$;
 
-comment on function mdm._keep_leases(text, bigint[], bigint[]) is
-  'Extends the leases that need it, and times out late attempts. Returns the reason for each that must stop. Private.';
-
+-- Returns whether this session should run a task now, and if so restarts its timer.
 -- Workers share their timers through aa_job_upkeep. A bound login records nothing there, and neither does a task that
 -- fails, so each session also has a timer in mdm.heartbeat_<task> (seconds since 1970). 0 means that more is left.
 create or replace function mdm._restart_timer_if_due(p_task text, p_every interval)
@@ -208,9 +199,8 @@ begin
 end
 $$;
 
-comment on function mdm._restart_timer_if_due(text, interval) is
-  'Returns whether this session should run a task now, and if so restarts its timer. Private.';
-
+-- Fires schedules and resolves waits, and every five seconds recovers and expires jobs. Returns how many jobs may have
+-- become due.
 create or replace function mdm._run_timers()
 returns int
 language plpgsql
@@ -234,10 +224,7 @@ begin
 end
 $$;
 
-comment on function mdm._run_timers() is
-  'Fires schedules and resolves waits, and every five seconds recovers and expires jobs. Returns how many jobs may '
-  'have become due. Private.';
-
+-- Runs a round of maintenance once a minute, or while more is left. Returns whether it did.
 -- However long the cleanup takes, the caller keeps its leases: recovery skips jobs with a key-share lock, and they are
 -- extended before that lock ends.
 create or replace function mdm._clean_up_if_due(p_job_ids bigint[], p_lease_nos bigint[])
@@ -262,6 +249,3 @@ begin
   return true;
 end
 $$;
-
-comment on function mdm._clean_up_if_due(bigint[], bigint[]) is
-  'Runs a round of maintenance once a minute, or while more is left. Returns whether it did. Private.';

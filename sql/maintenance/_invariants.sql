@@ -1,5 +1,6 @@
 -- The checks behind check_job_invariants, and the sample of the audit log that maintenance checks.
 
+-- Returns the per-row invariants that jobs in a range of ids violate.
 -- Jobs are read by primary key, so a short range is cheap in a table of any size. The bounds are variables because
 -- COALESCE cannot be an index condition under row-level security. NULL means no bound.
 create or replace function mdm._row_violations(p_from bigint, p_to bigint)
@@ -51,9 +52,7 @@ begin
 end
 $$;
 
-comment on function mdm._row_violations(bigint, bigint) is
-  'Returns the per-row invariants that jobs in a range of ids violate. Private.';
-
+-- Returns the audit rows about finished jobs and kind settings, starting at an id.
 -- A separate function, so that its query is not even planned if p_entry is NULL: a platform's audit log may have no id
 -- column.
 create or replace function mdm._audit_entries(p_entry bigint)
@@ -78,9 +77,7 @@ begin
 end
 $$;
 
-comment on function mdm._audit_entries(bigint) is
-  'Returns the audit rows about finished jobs and kind settings, starting at an id. Private.';
-
+-- Returns jobs finished after p_since that lack an audit row, or were audited as done twice. NULL means no bound.
 -- Compares jobs that finished after p_since (NULL: all, infinity: none) with audit rows from p_entry on (NULL: all).
 -- Both are counted in one aggregate, because a join might reuse a plan that was made for an empty table.
 create or replace function mdm._audit_violations(p_since timestamptz, p_entry bigint)
@@ -148,10 +145,7 @@ begin
 end
 $$;
 
-comment on function mdm._audit_violations(timestamptz, bigint) is
-  'Returns jobs finished after p_since that lack an audit row, or were audited as done twice. NULL means no bound. '
-  'Private.';
-
+-- Chooses a range of finished jobs (after o_since) and audit rows (from o_entry) that is cheap to compare.
 -- Picks the newest p_entries audit IDs, and a time from p_since on such that all jobs that finished later have their
 -- audit rows among them. Each kind contributes at most its share of p_jobs done jobs, and as many dead or stopped ones.
 -- o_since is infinity if nothing can be checked: the platform's audit log has no indexed id, or it grows too fast.
@@ -224,6 +218,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._audit_slice(timestamptz, int, int) is
-  'Chooses a range of finished jobs (after o_since) and audit rows (from o_entry) that is cheap to compare. Private.';

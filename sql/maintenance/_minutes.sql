@@ -1,6 +1,7 @@
 -- Records the statistics of past minutes, in bounded pieces. Writes aa_job_minute, aa_job_minute_part and
 -- aa_job_quarter_hour.
 
+-- The first period between two times whose statistics one call can compute. No event is before it.
 -- Chooses the period that one call records: at most c_most_events of all kinds together, unless more have the very same
 -- time. It starts at the first event, so that it is never empty, and shrinks until it is short enough.
 create or replace function mdm._period_to_record(
@@ -34,9 +35,8 @@ begin
 end
 $$;
 
-comment on function mdm._period_to_record(timestamptz, timestamptz) is
-  'The first period between two times whose statistics one call can compute. No event is before it. Private.';
-
+-- Records the statistics of the minutes and quarter hours that ended since the last call, and deletes those older than
+-- a week. Returns how many minutes remain to be recorded. Does nothing for a tenant-bound login.
 -- Records statistics before the purge deletes the jobs. A tenant-bound login sees only some jobs, so it records
 -- nothing.
 --
@@ -103,10 +103,7 @@ begin
 end
 $$;
 
-comment on function mdm._record_statistics() is
-  'Records the statistics of the minutes and quarter hours that ended since the last call, and deletes those older '
-  'than a week. Returns how many minutes remain to be recorded. Does nothing for a tenant-bound login. Private.';
-
+-- The statistics need no job that ended before this time.
 create or replace function mdm._statistics_recorded_until()
 returns timestamptz
 language plpgsql
@@ -121,6 +118,3 @@ begin
     (select date_trunc('minute', max(p.until)) from mdm.aa_job_minute_part p));
 end
 $$;
-
-comment on function mdm._statistics_recorded_until() is
-  'The statistics need no job that ended before this time. Private.';

@@ -1,5 +1,6 @@
 -- Retention of jobs: which must stay, and the purge.
 
+-- Returns whether p_key_no is the newest generation of this key, and an older one may still run.
 -- Returns true for the newest job of an idempotency key if an older one may still run: that one or its workflow is
 -- unfinished, or could be replayed. The generations in between are not needed, and one dead job must not keep them all.
 create or replace function mdm._supersedes_open_job(
@@ -38,9 +39,7 @@ begin
 end
 $$;
 
-comment on function mdm._supersedes_open_job(uuid, text, text, int) is
-  'Returns whether p_key_no is the newest generation of this key, and an older one may still run. Private.';
-
+-- Returns whether a done job links its idempotency key with a workflow that is not done.
 -- The workflow has continued under another kind or key, so this job is all that links its key with the workflow. Once a
 -- newer job has taken the key, that link keeps the workflow from being replayed.
 create or replace function mdm._keeps_workflow_key(p_job mdm.aa_job)
@@ -66,9 +65,8 @@ begin
 end
 $$;
 
-comment on function mdm._keeps_workflow_key(mdm.aa_job) is
-  'Returns whether a done job links its idempotency key with a workflow that is not done. Private.';
-
+-- Deletes up to p_limit jobs that ended before p_ended_before, and whose retention has ended since p_since. Returns the
+-- count.
 -- Deletes finished jobs that are past their kind's retention, oldest first within each kind. A NULL or negative
 -- retention keeps them forever. A dead or stopped job leaves a snapshot in the audit log, as when it is discarded. The
 -- newest job of an idempotency key stays as long as an older one could still run, since it is the only evidence that
@@ -185,7 +183,3 @@ begin
   return cardinality(v_ids);
 end
 $$;
-
-comment on function mdm._purge_jobs(int, timestamptz, timestamptz) is
-  'Deletes up to p_limit jobs that ended before p_ended_before, and whose retention has ended since p_since. Returns '
-  'the count. Private.';

@@ -3,6 +3,7 @@
 -- Rows that are still needed stay whatever their age, and there may be millions. So a purge function looks at one batch
 -- of keys after p_after, and returns how many rows it deleted and where to continue. NULL starts over.
 
+-- Deletes the old entries about deleted jobs from one batch of the audit log.
 -- Entries about existing jobs stay, for their history and for the invariant audit_row_missing. That invariant also
 -- needs the changes of settings, so only entries about jobs are ever deleted.
 create or replace function mdm._purge_audit_log(
@@ -45,9 +46,7 @@ begin
 end
 $$;
 
-comment on function mdm._purge_audit_log(timestamptz, text, int) is
-  'Deletes the old entries about deleted jobs from one batch of the audit log. Private.';
-
+-- Purges the next batch of a stand-in table that has a retention, and returns the number of deleted rows.
 -- A tenant-bound login would take other tenants' jobs for deleted ones, so it purges nothing.
 create or replace function mdm._purge_table(p_table_name text, p_limit int)
 returns int
@@ -80,6 +79,3 @@ begin
   return v_deleted;
 end
 $$;
-
-comment on function mdm._purge_table(text, int) is
-  'Purges the next batch of a stand-in table that has a retention, and returns the number of deleted rows. Private.';

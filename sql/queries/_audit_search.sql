@@ -1,6 +1,7 @@
 -- Searches of the audit log for job_timeline. The log's index on the time is a BRIN, which finds little once new rows
 -- fill the space of trimmed ones. So these use another index where there is one.
 
+-- Returns whether an index leads from the ID of a job to its audit rows.
 -- The manual offers such an index, and a platform's own audit log may have one.
 create or replace function mdm._has_audit_index_by_job()
 returns boolean
@@ -22,9 +23,7 @@ as $$
       and (i.indpred is null or pg_get_expr(i.indpred, i.indrelid, true) = 'object_type = ''job''::text'));
 $$;
 
-comment on function mdm._has_audit_index_by_job() is
-  'Returns whether an index leads from the ID of a job to its audit rows. Private.';
-
+-- Returns the ID at which the rows from p_at on begin, in the stand-in of the audit log.
 -- A binary search of the primary key. IDs follow the time, except among rows that are written at the same moment.
 create or replace function mdm._first_audit_id(p_at timestamptz)
 returns bigint
@@ -49,9 +48,7 @@ begin
 end
 $$;
 
-comment on function mdm._first_audit_id(timestamptz) is
-  'Returns the ID at which the rows from p_at on begin, in the stand-in of the audit log. Private.';
-
+-- Returns the login that sent a signal at this time, or NULL if the audit log does not tell.
 -- A signal's audit row follows it at once. A platform's own audit log need not have IDs.
 create or replace function mdm._signal_sender(p_key text, p_tenant_id uuid, p_sent_at timestamptz)
 returns text
@@ -83,6 +80,3 @@ begin
     limit 1);
 end
 $$;
-
-comment on function mdm._signal_sender(text, uuid, timestamptz) is
-  'Returns the login that sent a signal at this time, or NULL if the audit log does not tell. Private.';

@@ -1,5 +1,6 @@
 -- The job scan behind list_jobs and search_jobs: filters, candidates and payload matching.
 
+-- Validates the key needs_signal of a filter, and adds what it implies. Raises MJ005.
 -- Such jobs are among the delayed ones, which the scan can find without reading the others.
 create or replace function mdm._parse_needs_signal(p_filter jsonb)
 returns jsonb
@@ -13,9 +14,7 @@ begin
 end
 $$;
 
-comment on function mdm._parse_needs_signal(jsonb) is
-  'Validates the key needs_signal of a filter, and adds what it implies. Raises MJ005. Private.';
-
+-- Validates a filter of search_jobs. Raises MJ005 if it is invalid.
 -- Rejects a malformed search before it starts, so that a typo is not mistaken for "no such job".
 create or replace function mdm._parse_search(p_filter jsonb)
 returns jsonb
@@ -62,9 +61,7 @@ begin
 end
 $$;
 
-comment on function mdm._parse_search(jsonb) is
-  'Validates a filter of search_jobs. Raises MJ005 if it is invalid. Private.';
-
+-- Tests whether the payload has an unredacted scalar at p_path whose text equals p_value.
 -- A redacted value is never compared, so a search cannot be used to confirm a guess.
 create or replace function mdm._payload_has_field(p_payload jsonb, p_path text[], p_value text, p_redact text[])
 returns boolean
@@ -90,9 +87,7 @@ begin
 end
 $$;
 
-comment on function mdm._payload_has_field(jsonb, text[], text, text[]) is
-  'Tests whether the payload has an unredacted scalar at p_path whose text equals p_value. Private.';
-
+-- As _payload_has_field, for the arguments in the payload of a Celery or Django task.
 create or replace function mdm._task_has_argument(p_payload jsonb, p_path text[], p_value text, p_redact text[])
 returns boolean
 language sql
@@ -104,9 +99,7 @@ as $$
       or mdm._payload_has_field(p_payload, array['kwargs'] || p_path, p_value, p_redact));
 $$;
 
-comment on function mdm._task_has_argument(jsonb, text[], text, text[]) is
-  'As _payload_has_field, for the arguments in the payload of a Celery or Django task. Private.';
-
+-- Tests whether any unredacted payload value equals the "text" or the "number" of p_values.
 -- Redacts before it compares, so a search cannot be used to confirm a guess.
 create or replace function mdm._payload_has_value(p_payload jsonb, p_values jsonb, p_redact text[])
 returns boolean
@@ -120,9 +113,7 @@ as $$
     p_values);
 $$;
 
-comment on function mdm._payload_has_value(jsonb, jsonb, text[]) is
-  'Tests whether any unredacted payload value equals the "text" or the "number" of p_values. Private.';
-
+-- Returns the first 200 characters of a redacted payload.
 -- A page lists many jobs, so a payload that would be slow to redact or print is left out.
 create or replace function mdm._payload_preview(p_payload jsonb, p_redact text[])
 returns text
@@ -160,9 +151,7 @@ begin
 end
 $$;
 
-comment on function mdm._payload_preview(jsonb, text[]) is
-  'Returns the first 200 characters of a redacted payload. Private.';
-
+-- Like _page_job_ids, for a tenant's jobs in a final status or in any. Returns NULL if it has too many.
 -- A scan would pass everybody's jobs to find those of a small tenant. The indexes by tenant have another order than the
 -- lists, so they serve only while there are few jobs to sort.
 create or replace function mdm._candidates_of_tenant(
@@ -207,9 +196,7 @@ begin
 end
 $$;
 
-comment on function mdm._candidates_of_tenant(uuid, text[], mdm.job_status, jsonb, int) is
-  'Like _page_job_ids, for a tenant''s jobs in a final status or in any. Returns NULL if it has too many. Private.';
-
+-- Returns the IDs of up to p_rows jobs after the key p_before that could match a search, in result order.
 -- The next jobs for the scan to examine. An idempotency key, a batch, a parent or a tenant leads straight to its jobs.
 create or replace function mdm._search_candidates(p_filter jsonb, p_before jsonb, p_rows int)
 returns bigint[]
@@ -310,9 +297,7 @@ begin
 end
 $$;
 
-comment on function mdm._search_candidates(jsonb, jsonb, int) is
-  'Returns the IDs of up to p_rows jobs after the key p_before that could match a search, in result order. Private.';
-
+-- Returns up to p_limit jobs after the key p_before that match a validated filter.
 -- An index on payloads or errors would slow down every enqueue and claim, so jobs are examined in chunks until
 -- p_limit match. If p_max_jobs or p_deadline (NULL for no bound) is reached first, a last row without job_id gives the
 -- position from which to continue. The function is stable so that all chunks share a snapshot: otherwise a job that is
@@ -437,6 +422,3 @@ exception
       'Pass the key of the previous page''s last row.');
 end
 $$;
-
-comment on function mdm._scan_jobs(jsonb, int, jsonb, int, timestamptz, boolean) is
-  'Returns up to p_limit jobs after the key p_before that match a validated filter. Private.';

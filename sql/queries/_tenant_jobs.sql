@@ -1,5 +1,6 @@
 -- The searches behind get_jobs.
 
+-- Returns the highest IDs below p_before of a tenant's jobs, whether or not the login may see them.
 -- Each status has its own index. Only that of finished jobs is in the order of id, so the tenant's pending jobs are
 -- sorted. Under the tenant policy a status is no index condition, so this reads past the policy: the caller applies it.
 create or replace function mdm._newest_jobs_of_tenant(
@@ -51,9 +52,7 @@ begin
 end
 $$;
 
-comment on function mdm._newest_jobs_of_tenant(uuid, text[], mdm.job_status[], bigint, int) is
-  'Returns the highest IDs below p_before of a tenant''s jobs, whether or not the login may see them. Private.';
-
+-- Like _newest_jobs_of_tenant, but finds done jobs only among the 100,000 jobs before p_before.
 -- An index of these would slow down every plain job, so the next jobs by ID are searched first. Beyond those, the
 -- indexes of each status find all but the done jobs, which are too many to sort.
 create or replace function mdm._newest_jobs_without_tenant(
@@ -109,6 +108,3 @@ begin
   return array(select n.id from (select unnest(v_ids)) n (id) order by n.id desc limit p_limit);
 end
 $$;
-
-comment on function mdm._newest_jobs_without_tenant(text[], mdm.job_status[], bigint, int) is
-  'Like _newest_jobs_of_tenant, but finds done jobs only among the 100,000 jobs before p_before. Private.';

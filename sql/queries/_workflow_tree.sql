@@ -1,6 +1,7 @@
 -- The rows of job_workflow. A workflow can have millions of jobs, so both what is read and what is returned have a
 -- budget. The tables of waits have no tenant policy: they are reached only through jobs that the login can see.
 
+-- Returns a job and its visible ancestors, each with the wait and the place that lead down to the job.
 -- A job with an idempotency key can have several parents, of which this takes one.
 create or replace function mdm._lineage(p_job_id bigint)
 returns table (job_id bigint, height int, wait_no int, place int)
@@ -30,9 +31,7 @@ begin
 end
 $$;
 
-comment on function mdm._lineage(bigint) is
-  'Returns a job and its visible ancestors, each with the wait and the place that lead down to the job. Private.';
-
+-- Returns the items of a wait. p_statuses has the statuses of its outcomes, or is NULL while it has none.
 -- Jobs and signals can be purged after a wait has closed, and a signal can come too late. The outcomes then say what
 -- the handler was told. Inlined.
 create or replace function mdm._shown_items(p_job_id bigint, p_wait_no int, p_statuses jsonb)
@@ -50,9 +49,7 @@ as $$
   from mdm._item_states(p_job_id, p_wait_no) i;
 $$;
 
-comment on function mdm._shown_items(bigint, int, jsonb) is
-  'Returns the items of a wait. p_statuses has the statuses of its outcomes, or is NULL while it has none. Private.';
-
+-- Counts all items of a wait by status, and returns the places of the first jobs and signals of each.
 create or replace function mdm._summarize_wait(
   p_job_id bigint,
   p_wait_no int,
@@ -78,9 +75,7 @@ begin
 end
 $$;
 
-comment on function mdm._summarize_wait(bigint, int, jsonb) is
-  'Counts all items of a wait by status, and returns the places of the first jobs and signals of each. Private.';
-
+-- Returns the rows of job_workflow, unordered.
 -- Returns a limited part of a workflow's tree: first the job itself, then its ancestors, and then the other jobs level
 -- by level. Within a job, the latest waits come first. path has the wait number and place of each step down from the
 -- root, and so sorts the rows into a tree.
@@ -216,8 +211,7 @@ begin
 end
 $$;
 
-comment on function mdm._workflow_rows(bigint) is 'Returns the rows of job_workflow, unordered. Private.';
-
+-- Returns up to 1,000 signals that have reached the waits of a job, with the logins that sent them.
 create or replace function mdm._received_signals(p_job mdm.aa_job)
 returns table (key text, sent_at timestamptz, sender text)
 language plpgsql
@@ -244,6 +238,3 @@ begin
       limit c_most_items) r;
 end
 $$;
-
-comment on function mdm._received_signals(mdm.aa_job) is
-  'Returns up to 1,000 signals that have reached the waits of a job, with the logins that sent them. Private.';

@@ -2,6 +2,7 @@
 -- come from a form that a customer fills in. So a mistake in those is returned as {"problem": ...}. Raising an error
 -- would abort the caller's transaction.
 
+-- Returns the {"problem": ...} object that reports a mistake in a field of a form.
 create or replace function mdm._form_problem(p_field text, p_cause text, p_remedy text)
 returns jsonb
 language sql
@@ -11,9 +12,7 @@ as $$
   select jsonb_build_object('problem', jsonb_build_object('field', p_field, 'message', p_cause || ' ' || p_remedy));
 $$;
 
-comment on function mdm._form_problem(text, text, text) is
-  'Returns the {"problem": ...} object that reports a mistake in a field of a form. Private.';
-
+-- Returns a text such as 90 minutes or 1 day.
 create or replace function mdm._interval_in_words(p_interval interval)
 returns text
 language sql
@@ -28,8 +27,8 @@ as $$
   limit 1;
 $$;
 
-comment on function mdm._interval_in_words(interval) is 'Returns a text such as 90 minutes or 1 day. Private.';
-
+-- Returns p_options with defaults for timezone, min_interval, strict and the keys of p_own_defaults. Raises MJ005 for
+-- any other option, or an invalid value.
 -- Fills in the defaults. The options come from the program and not from a customer, so a mistake in them raises an
 -- error.
 create or replace function mdm._schedule_options(p_options jsonb, p_own_defaults jsonb)
@@ -56,10 +55,8 @@ begin
 end
 $$;
 
-comment on function mdm._schedule_options(jsonb, jsonb) is
-  'Returns p_options with defaults for timezone, min_interval, strict and the keys of p_own_defaults. Raises MJ005 for '
-  'any other option, or an invalid value. Private.';
-
+-- Returns a {"problem": ...} object if the time zone or expression is invalid, or if the options min_interval or strict
+-- forbid the expression; otherwise NULL.
 create or replace function mdm._timing_problem(p_cron text, p_options jsonb)
 returns jsonb
 language plpgsql
@@ -105,10 +102,8 @@ exception
 end
 $$;
 
-comment on function mdm._timing_problem(text, jsonb) is
-  'Returns a {"problem": ...} object if the time zone or expression is invalid, or if the options min_interval or '
-  'strict forbid the expression; otherwise NULL. Private.';
-
+-- Returns a {"problem": ...} object if a payload has the text "[redacted]" under a key that one of these kinds redacts;
+-- otherwise NULL.
 create or replace function mdm._placeholder_problem(p_payload jsonb, p_job_kinds text[])
 returns jsonb
 language sql
@@ -128,10 +123,7 @@ as $$
   limit 1;
 $$;
 
-comment on function mdm._placeholder_problem(jsonb, text[]) is
-  'Returns a {"problem": ...} object if a payload has the text "[redacted]" under a key that one of these kinds '
-  'redacts; otherwise NULL. Private.';
-
+-- Returns what an application sees of its schedule.
 create or replace function mdm._describe_schedule(p_schedule mdm.aa_job_schedule)
 returns jsonb
 language plpgsql
@@ -158,9 +150,7 @@ begin
 end
 $$;
 
-comment on function mdm._describe_schedule(mdm.aa_job_schedule) is
-  'Returns what an application sees of its schedule. Private.';
-
+-- Locks and returns a schedule from mdm.set_app_schedule, or NULL.
 create or replace function mdm._lock_app_schedule(p_name text, p_tenant_id uuid)
 returns mdm.aa_job_schedule
 language plpgsql
@@ -176,6 +166,3 @@ begin
   return case when v_schedule.from_app then v_schedule end;
 end
 $$;
-
-comment on function mdm._lock_app_schedule(text, uuid) is
-  'Locks and returns a schedule from mdm.set_app_schedule, or NULL. Private.';

@@ -5,6 +5,7 @@
 -- Writes aa_job_schedule_backlog, and never waits for a row. A login that is bound to some tenants fires only their
 -- schedules. So each such set of tenants (a "binding") has its own backlog.
 
+-- The backlogs that workers are busy with.
 -- A backlog that nobody has worked on for two minutes has turned into downtime. The limit is that long because pg_cron
 -- calls only once a minute. The planner inlines this function.
 create or replace function mdm._schedule_backlogs(p_now timestamptz)
@@ -18,8 +19,7 @@ as $$
   where b.seen_at between p_now - interval '2 minutes' and p_now + interval '1 minute';
 $$;
 
-comment on function mdm._schedule_backlogs(timestamptz) is 'The backlogs that workers are busy with. Private.';
-
+-- Returns when a due schedule would have been fired, if workers had not been busy with others.
 create or replace function mdm._time_without_backlog(p_schedule mdm.aa_job_schedule, p_now timestamptz)
 returns timestamptz
 language plpgsql
@@ -35,9 +35,8 @@ begin
 end
 $$;
 
-comment on function mdm._time_without_backlog(mdm.aa_job_schedule, timestamptz) is
-  'Returns when a due schedule would have been fired, if workers had not been busy with others. Private.';
-
+-- Deletes the backlog of the caller's binding, and any backlogs that workers have abandoned. It reads only rows whose
+-- seen_at is p_since or later.
 create or replace function mdm._delete_schedule_backlog(p_since timestamptz)
 returns void
 language plpgsql
@@ -58,10 +57,7 @@ begin
 end
 $$;
 
-comment on function mdm._delete_schedule_backlog(timestamptz) is
-  'Deletes the backlog of the caller''s binding, and any backlogs that workers have abandoned. It reads only rows '
-  'whose seen_at is p_since or later. Private.';
-
+-- Records that the call of run_schedules that began at p_now has left due schedules to the next call.
 create or replace function mdm._record_schedule_backlog(p_now timestamptz)
 returns void
 language plpgsql
@@ -83,6 +79,3 @@ begin
   insert into mdm.aa_job_schedule_backlog (seen_at, began_at, tenant_ids) values (p_now, v_began_at, c_tenant_ids);
 end
 $$;
-
-comment on function mdm._record_schedule_backlog(timestamptz) is
-  'Records that the call of run_schedules that began at p_now has left due schedules to the next call. Private.';

@@ -11,6 +11,7 @@
 -- Rejected: giving part of each call to the schedules that became due last. At 9:00, a schedule that runs every minute
 -- becomes due together with thousands of daily ones, so age alone cannot put it first.
 
+-- False for an expression that begins with one minute and one hour, and for @daily, @weekly, @monthly and @yearly.
 -- The planner inlines this function, so a condition that calls it matches the predicate of ix_aa_job_schedule_frequent.
 create or replace function mdm._is_frequent(p_cron text)
 returns boolean
@@ -21,10 +22,7 @@ as $$
   select p_cron !~ '^([0-9]+ +[0-9]+ |@(daily|weekly|monthly|yearly))';
 $$;
 
-comment on function mdm._is_frequent(text) is
-  'False for an expression that begins with one minute and one hour, and for @daily, @weekly, @monthly and @yearly. '
-  'Private.';
-
+-- Locks and fires due schedules until its time is up. It gets less time once it has handled p_enough of them.
 create or replace function mdm._fire_due_schedules(
   p_since timestamptz,
   p_now timestamptz,
@@ -102,7 +100,3 @@ begin
   close v_frequent;
 end
 $$;
-
-comment on function mdm._fire_due_schedules(timestamptz, timestamptz, int) is
-  'Locks and fires due schedules until its time is up. It gets less time once it has handled p_enough of them. '
-  'Private.';

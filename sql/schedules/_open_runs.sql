@@ -6,6 +6,7 @@
 -- refused if the replayed or the open run has. Firing and replaying both lock the schedule first, so each sees the
 -- other's run.
 
+-- Returns the unfinished job of an open run of a schedule without overlap, or NULL if no run is open.
 -- A run that keeps the lock key comes first, because the others wait for it. The jobs of the key are searched only
 -- after a replay, so a schedule's cost does not grow with its history.
 create or replace function mdm._open_run(p_schedule mdm.aa_job_schedule)
@@ -32,9 +33,7 @@ begin
 end
 $$;
 
-comment on function mdm._open_run(mdm.aa_job_schedule) is
-  'Returns the unfinished job of an open run of a schedule without overlap, or NULL if no run is open. Private.';
-
+-- Returns the schedule without overlap whose run this job is or continues, or NULL.
 create or replace function mdm._schedule_of_run(p_job mdm.aa_job)
 returns mdm.aa_job_schedule
 language plpgsql
@@ -48,9 +47,7 @@ begin
 end
 $$;
 
-comment on function mdm._schedule_of_run(mdm.aa_job) is
-  'Returns the schedule without overlap whose run this job is or continues, or NULL. Private.';
-
+-- Waits for the lock on the schedule without overlap that a job belongs to, if there is one.
 -- Call it before locking the job, because purge_tenant locks in that order.
 create or replace function mdm._lock_schedule_of_run(p_job_id bigint)
 returns void
@@ -67,9 +64,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_schedule_of_run(bigint) is
-  'Waits for the lock on the schedule without overlap that a job belongs to, if there is one. Private.';
-
+-- Returns the open run that forbids replaying this dead or cancelled job, or NULL.
 -- p_chosen_id is a run of the same schedule that the caller is about to replay, or NULL.
 create or replace function mdm._overlapping_run(p_job mdm.aa_job, p_chosen_id bigint)
 returns bigint
@@ -95,9 +90,7 @@ begin
 end
 $$;
 
-comment on function mdm._overlapping_run(mdm.aa_job, bigint) is
-  'Returns the open run that forbids replaying this dead or cancelled job, or NULL. Private.';
-
+-- Tells the schedule of a job that has just been replayed that this run is open again.
 -- Of plain jobs that are replayed together, only the first is noted.
 create or replace function mdm._note_replayed_run(p_job mdm.aa_job)
 returns void
@@ -119,6 +112,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._note_replayed_run(mdm.aa_job) is
-  'Tells the schedule of a job that has just been replayed that this run is open again. Private.';

@@ -1,5 +1,6 @@
 -- Validating, finding and changing one schedule.
 
+-- Returns whether a time zone has this name, in upper or lower case.
 -- AT TIME ZONE also accepts abbreviations and POSIX rules, which are not time zones. Neither has the form Area/City, so
 -- for UTC and names of that form it is enough that AT TIME ZONE accepts them. Other names are looked up in
 -- pg_timezone_names, which is slow because it reads every zone file. Names under right/ are looked up too, and so
@@ -21,9 +22,8 @@ exception
 end
 $$;
 
-comment on function mdm._is_time_zone(text) is
-  'Returns whether a time zone has this name, in upper or lower case. Private.';
-
+-- Returns the position of the first field of a valid expression whose step exceeds the field's range, such as */90 for
+-- minutes; otherwise NULL.
 create or replace function mdm._oversized_step_field(p_cron text)
 returns int
 language sql
@@ -37,10 +37,7 @@ as $$
   where s.step[1]::int > z.size;
 $$;
 
-comment on function mdm._oversized_step_field(text) is
-  'Returns the position of the first field of a valid expression whose step exceeds the field''s range, such as */90 '
-  'for minutes; otherwise NULL. Private.';
-
+-- Returns a warning for each part of a valid timing that rarely means what was intended.
 create or replace function mdm._timing_warnings(p_cron text, p_timezone text)
 returns table (message text, hint text)
 language plpgsql
@@ -64,9 +61,7 @@ begin
 end
 $$;
 
-comment on function mdm._timing_warnings(text, text) is
-  'Returns a warning for each part of a valid timing that rarely means what was intended. Private.';
-
+-- Returns the next run time. Raises MJ005 for an invalid expression, time zone or p_missed.
 -- Validates the timing of a schedule, and raises its warnings.
 create or replace function mdm._check_schedule(p_cron text, p_timezone text, p_missed text)
 returns timestamptz
@@ -91,9 +86,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_schedule(text, text, text) is
-  'Returns the next run time. Raises MJ005 for an invalid expression, time zone or p_missed. Private.';
-
+-- Raises MJ005 for an invalid name of a schedule, and what enqueue_job would raise for its job.
 create or replace function mdm._check_scheduled_job(p_name text, p_job_kind text, p_payload jsonb, p_tenant_id uuid)
 returns void
 language plpgsql
@@ -112,9 +105,8 @@ begin
 end
 $$;
 
-comment on function mdm._check_scheduled_job(text, text, jsonb, uuid) is
-  'Raises MJ005 for an invalid name of a schedule, and what enqueue_job would raise for its job. Private.';
-
+-- Raises MJ005 if a schedule without overlap has a lock key, because such a schedule gives its jobs a lock key of its
+-- own.
 create or replace function mdm._check_lock_key(p_schedule mdm.aa_job_schedule)
 returns void
 language plpgsql
@@ -128,10 +120,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_lock_key(mdm.aa_job_schedule) is
-  'Raises MJ005 if a schedule without overlap has a lock key, because such a schedule gives its jobs a lock key of its '
-  'own. Private.';
-
+-- Locks and returns a schedule, or NULL.
 -- Waits if a runner is enqueueing the schedule's job. Two queries, because no index serves IS NOT DISTINCT FROM.
 create or replace function mdm._lock_schedule_if_exists(p_name text, p_tenant_id uuid)
 returns mdm.aa_job_schedule
@@ -160,8 +149,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_schedule_if_exists(text, uuid) is 'Locks and returns a schedule, or NULL. Private.';
-
+-- Locks and returns a schedule. Raises MJ005 if it does not exist.
 create or replace function mdm._lock_schedule(p_name text, p_tenant_id uuid)
 returns mdm.aa_job_schedule
 language plpgsql
@@ -178,9 +166,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_schedule(text, uuid) is
-  'Locks and returns a schedule. Raises MJ005 if it does not exist. Private.';
-
+-- Validates and stores the settings of p_new, and returns the next run time. Errors: MJ005 invalid setting.
 -- Stores the new settings of a locked schedule. If the expression changes, runs that are already due under the old
 -- expression stay due, at their old times: every such run if the setting missed is "all", and otherwise the latest.
 -- That run takes a later time if the new expression has one that has passed too.
@@ -221,9 +207,7 @@ begin
 end
 $$;
 
-comment on function mdm._change_schedule(mdm.aa_job_schedule, mdm.aa_job_schedule) is
-  'Validates and stores the settings of p_new, and returns the next run time. Errors: MJ005 invalid setting. Private.';
-
+-- Creates or changes a schedule, audits that, and returns the stored row. Errors: MJ005 invalid setting.
 -- Creates a schedule, or changes the columns that p_settings names. If p_settings has from_app, and the existing
 -- schedule has the opposite value, the schedule is left unchanged. So applications (from_app true) and the declarations
 -- of a deployment (false) never replace each other's schedules.
@@ -267,6 +251,3 @@ begin
   return mdm._lock_schedule(p_name, p_tenant_id);
 end
 $$;
-
-comment on function mdm._put_schedule(text, uuid, jsonb, uuid) is
-  'Creates or changes a schedule, audits that, and returns the stored row. Errors: MJ005 invalid setting. Private.';

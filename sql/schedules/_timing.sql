@@ -1,5 +1,6 @@
 -- Computing run times from cron expressions and intervals.
 
+-- Returns a valid cron list for a range whose end is below its start. It uses p_names, if given, instead of numbers.
 -- Cron does not allow a range that wraps around the end of its field, such as 22-2 or fri-mon. For the hint of the
 -- error, this builds a valid equivalent: two ranges, or a list of the values if the range has a step.
 create or replace function mdm._unwrap_range(
@@ -23,10 +24,7 @@ as $$
   from piece p;
 $$;
 
-comment on function mdm._unwrap_range(int, int, int, int, int, text[]) is
-  'Returns a valid cron list for a range whose end is below its start. It uses p_names, if given, instead of numbers. '
-  'Private.';
-
+-- Returns the numbers that a cron field matches; -1 is the last day of the month. Raises MJ005 if invalid.
 -- Expands one field of a cron expression. Each part is validated before it is expanded.
 create or replace function mdm._cron_field(p_field text, p_what text, p_first int, p_last int, p_names text[])
 returns int[]
@@ -79,9 +77,7 @@ begin
 end
 $$;
 
-comment on function mdm._cron_field(text, text, int, int, text[]) is
-  'Returns the numbers that a cron field matches; -1 is the last day of the month. Raises MJ005 if invalid. Private.';
-
+-- Returns the five fields of a cron expression, or raises MJ005.
 create or replace function mdm._split_cron(p_cron text)
 returns text[]
 language plpgsql
@@ -111,8 +107,7 @@ begin
 end
 $$;
 
-comment on function mdm._split_cron(text) is 'Returns the five fields of a cron expression, or raises MJ005. Private.';
-
+-- Returns the five fields of a macro, or else p_cron.
 create or replace function mdm._expand_macro(p_cron text)
 returns text
 language sql
@@ -131,8 +126,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._expand_macro(text) is 'Returns the five fields of a macro, or else p_cron. Private.';
-
+-- Returns the numbers that each field of a cron expression or macro matches. Raises MJ005 if it is invalid.
 create or replace function mdm._parse_cron(
   p_cron text,
   out o_minutes int[],
@@ -161,9 +155,7 @@ begin
 end
 $$;
 
-comment on function mdm._parse_cron(text) is
-  'Returns the numbers that each field of a cron expression or macro matches. Raises MJ005 if it is invalid. Private.';
-
+-- Returns whether a day matches the fields that _parse_cron has returned.
 -- In p_dates, -1 is the last day of the month. Sunday is both 0 and 7. The planner inlines this function.
 create or replace function mdm._is_cron_day(
   p_day date, p_dates int[], p_months int[], p_weekdays int[], p_needs_both_days boolean)
@@ -178,9 +170,7 @@ as $$
       >= case when p_needs_both_days then 2 else 1 end;
 $$;
 
-comment on function mdm._is_cron_day(date, int[], int[], int[], boolean) is
-  'Returns whether a day matches the fields that _parse_cron has returned. Private.';
-
+-- Returns the next match of a cron expression or macro. Raises MJ005 if it is invalid or never matches.
 -- Walks the calendar day by day, and evaluates all times of a matching day at once.
 create or replace function mdm._next_cron_time(p_cron text, p_timezone text, p_after timestamptz)
 returns timestamptz
@@ -232,9 +222,7 @@ begin
 end
 $$;
 
-comment on function mdm._next_cron_time(text, text, timestamptz) is
-  'Returns the next match of a cron expression or macro. Raises MJ005 if it is invalid or never matches. Private.';
-
+-- Returns the interval of a schedule, or NULL for a cron expression. Raises MJ005 for an unusable one.
 -- Tells an interval schedule from a cron expression.
 create or replace function mdm._schedule_interval(p_cron text)
 returns interval
@@ -257,9 +245,7 @@ begin
 end
 $$;
 
-comment on function mdm._schedule_interval(text) is
-  'Returns the interval of a schedule, or NULL for a cron expression. Raises MJ005 for an unusable one. Private.';
-
+-- Returns the shortest time between two runs of an expression if that is below p_limit, and otherwise NULL.
 -- Computes the shortest gap between runs from the expression's fields. Sampling the next few runs would miss a short
 -- gap that comes only once a month or year. Gaps are measured on the local clock, so that a day of 23 hours, when
 -- daylight saving begins, does not make a daily schedule count as too frequent.
@@ -301,9 +287,7 @@ begin
 end
 $$;
 
-comment on function mdm._gap_below(text, interval) is
-  'Returns the shortest time between two runs of an expression if that is below p_limit, and otherwise NULL. Private.';
-
+-- Returns a name for the zone that is not also an abbreviation.
 -- Four zones with daylight saving time share their name with an abbreviation for a fixed offset. AT TIME ZONE prefers
 -- the abbreviation, and would ignore daylight saving. So use a city that has the same rules.
 create or replace function mdm._time_zone(p_name text)
@@ -321,8 +305,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._time_zone(text) is 'Returns a name for the zone that is not also an abbreviation. Private.';
-
+-- Returns the last run time of a due schedule that is not after p_now.
 -- Finds the latest run time that has passed. It uses a binary search, because a schedule may have missed millions of
 -- runs during a long outage.
 create or replace function mdm._latest_time(p_schedule mdm.aa_job_schedule, p_now timestamptz)
@@ -351,6 +334,3 @@ begin
   return v_at;
 end
 $$;
-
-comment on function mdm._latest_time(mdm.aa_job_schedule, timestamptz) is
-  'Returns the last run time of a due schedule that is not after p_now. Private.';

@@ -1,5 +1,6 @@
 -- Measures a kind's backlog: the throughput against which it counts, and the waiting jobs that may join it.
 
+-- Returns done jobs per second since p_since, or over the latest 1,000 if there are more.
 -- Recent throughput of a kind. A busy kind is measured over its latest jobs only, which bounds the cost.
 create or replace function mdm._completion_rate(p_job_kind text, p_since timestamptz)
 returns double precision
@@ -26,9 +27,7 @@ begin
 end
 $$;
 
-comment on function mdm._completion_rate(text, timestamptz) is
-  'Returns done jobs per second since p_since, or over the latest 1,000 if there are more. Private.';
-
+-- Returns when the oldest due job of a kind became due, whatever it waits for; NULL if none is due.
 -- Unlike oldest_due, this counts parked and woken jobs. Each round moves on to a later lane with an older job.
 create or replace function mdm._waiting_since(p_job_kind text)
 returns timestamptz
@@ -57,9 +56,8 @@ begin
 end
 $$;
 
-comment on function mdm._waiting_since(text) is
-  'Returns when the oldest due job of a kind became due, whatever it waits for; NULL if none is due. Private.';
-
+-- Returns by how many jobs per second a backlog has been shrinking since p_since, NULL without steady arrivals, and
+-- whether it keeps growing.
 -- Arrivals are counted in each third of a period, and the quietest third counts: one large batch is no trend. The
 -- period is shortened so that a busy kind costs no more than others.
 create or replace function mdm._flow(
@@ -116,10 +114,7 @@ begin
 end
 $$;
 
-comment on function mdm._flow(text, timestamptz) is
-  'Returns by how many jobs per second a backlog has been shrinking since p_since, NULL without steady arrivals, and '
-  'whether it keeps growing. Private.';
-
+-- Up to 10,000 waiting jobs whose wait may be over, and that resolve_waits has yet to check.
 -- Follows the events as _take_events does, without taking them. They last only a moment while any runner is active.
 create or replace function mdm._resumable_jobs()
 returns table (id bigint, job_kind text)
@@ -155,6 +150,3 @@ begin
     cross join lateral (select a.id, a.job_kind from mdm.aa_job a where a.id = w.job_id offset 0) j;
 end
 $$;
-
-comment on function mdm._resumable_jobs() is
-  'Up to 10,000 waiting jobs whose wait may be over, and that resolve_waits has yet to check. Private.';

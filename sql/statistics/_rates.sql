@@ -1,5 +1,6 @@
 -- Rates as operators see them.
 
+-- The buckets from which a job would need a token if they had a rate, each with its kind or shared limit.
 create or replace function mdm._possible_buckets_of(p_job mdm.aa_job)
 returns table (of_limit mdm._limit, scope text, owner text)
 language plpgsql
@@ -18,9 +19,8 @@ begin
 end
 $$;
 
-comment on function mdm._possible_buckets_of(mdm.aa_job) is
-  'The buckets from which a job would need a token if they had a rate, each with its kind or shared limit. Private.';
-
+-- Returns whether claims are taking the tokens of a limit, or of a tenant in it, as fast as they come, or a cool-down
+-- has closed its bucket.
 -- A bucket that is in full use still has a few tokens for moments, so this is not the same as being empty.
 create or replace function mdm._is_rate_reached(p_limit mdm._limit, p_scope text, p_tenant_id uuid)
 returns boolean
@@ -38,10 +38,8 @@ begin
 end
 $$;
 
-comment on function mdm._is_rate_reached(mdm._limit, text, uuid) is
-  'Returns whether claims are taking the tokens of a limit, or of a tenant in it, as fast as they come, or a '
-  'cool-down has closed its bucket. Private.';
-
+-- Returns how long a bucket needs to let this many jobs start, with its cool-down and the tokens that it has. NULL if
+-- it has neither a rate nor a cool-down, or a rate of 0.
 create or replace function mdm._seconds_in_bucket(p_limit mdm._limit, p_scope text, p_tenant_id uuid, p_jobs float8)
 returns double precision
 language plpgsql
@@ -66,10 +64,7 @@ begin
 end
 $$;
 
-comment on function mdm._seconds_in_bucket(mdm._limit, text, uuid, float8) is
-  'Returns how long a bucket needs to let this many jobs start, with its cool-down and the tokens that it has. NULL if '
-  'it has neither a rate nor a cool-down, or a rate of 0. Private.';
-
+-- Like _seconds_at_rate, for the tenants' buckets in one limit.
 -- The slowest tenant decides, so the due jobs are divided by tenant, from a sample of the table's pages.
 create or replace function mdm._seconds_at_tenant_rates(
   p_limit mdm._limit,
@@ -118,9 +113,7 @@ begin
 end
 $$;
 
-comment on function mdm._seconds_at_tenant_rates(mdm._limit, text, jsonb, float8) is
-  'Like _seconds_at_rate, for the tenants'' buckets in one limit. Private.';
-
+-- Like _seconds_at_rate, for the buckets of the lock keys in one limit.
 -- Likewise for the slowest lock key. All keys have the same rate, so only their jobs and cool-downs differ.
 create or replace function mdm._seconds_at_key_rates(
   p_limit mdm._limit,
@@ -168,9 +161,8 @@ begin
 end
 $$;
 
-comment on function mdm._seconds_at_key_rates(mdm._limit, text, jsonb, float8) is
-  'Like _seconds_at_rate, for the buckets of the lock keys in one limit. Private.';
-
+-- Returns how long a kind's due jobs take at least under its rates and cool-downs, NULL without any, and whether it has
+-- a rate. The rates of a shared limit count the jobs of all members. Tenants with a rate of 0 are left out.
 -- p_dues has the number of due jobs of each kind that is not paused.
 create or replace function mdm._seconds_at_rate(
   p_job_kind text,
@@ -204,8 +196,3 @@ begin
   end loop;
 end
 $$;
-
-comment on function mdm._seconds_at_rate(text, jsonb, float8) is
-  'Returns how long a kind''s due jobs take at least under its rates and cool-downs, NULL without any, and whether it '
-  'has a rate. The rates of a shared limit count the jobs of all members. Tenants with a rate of 0 are left out. '
-  'Private.';

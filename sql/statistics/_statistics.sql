@@ -1,6 +1,7 @@
 -- Per-minute statistics. They are computed afterwards from the retention indexes, so completing a job writes nothing
 -- extra.
 
+-- The completions, deaths and failed attempts between two times, in no order.
 -- Inlined, so that a caller's LIMIT ends the scan early.
 create or replace function mdm._counted_events(p_from timestamptz, p_to timestamptz)
 returns table (job_kind text, at timestamptz, done int, dead int, errors int, wait float8, run float8)
@@ -39,9 +40,7 @@ as $$
     and s.saved_at < p_to;
 $$;
 
-comment on function mdm._counted_events(timestamptz, timestamptz) is
-  'The completions, deaths and failed attempts between two times, in no order. Private.';
-
+-- Computes the statistics of each minute and kind between two times from the stored jobs.
 create or replace function mdm._measure_minutes(p_from timestamptz, p_to timestamptz)
 returns setof mdm.aa_job_minute
 language plpgsql
@@ -61,9 +60,7 @@ begin
 end
 $$;
 
-comment on function mdm._measure_minutes(timestamptz, timestamptz) is
-  'Computes the statistics of each minute and kind between two times from the stored jobs. Private.';
-
+-- The earliest time in _counted_events from p_from on, with one probe for each kind and outcome.
 create or replace function mdm._first_counted_event(p_from timestamptz)
 returns timestamptz
 language plpgsql
@@ -90,6 +87,3 @@ begin
     limit 1));
 end
 $$;
-
-comment on function mdm._first_counted_event(timestamptz) is
-  'The earliest time in _counted_events from p_from on, with one probe for each kind and outcome. Private.';

@@ -1,3 +1,4 @@
+-- Returns the size of a table with its indexes, or an estimate without them while it is locked.
 -- Gauges and the dashboard must not wait for a locked table, as during VACUUM FULL. The planner's estimate then serves.
 create or replace function mdm._table_bytes(p_table regclass)
 returns bigint
@@ -11,6 +12,3 @@ exception
     return (select c.relpages * current_setting('block_size')::bigint from pg_catalog.pg_class c where c.oid = p_table);
 end
 $$;
-
-comment on function mdm._table_bytes(regclass) is
-  'Returns the size of a table with its indexes, or an estimate without them while it is locked. Private.';

@@ -1,5 +1,6 @@
 -- Shared values: their names and tenants, and their expiry.
 
+-- Returns whether a value has not expired, and belongs to one of these tenants. NULL stands for all.
 create or replace function mdm._may_see_value(p_value mdm.aa_job_value, p_bound_tenants uuid[])
 returns boolean
 language sql
@@ -10,9 +11,7 @@ as $$
     and (p_bound_tenants is null or mdm._tenant_or_nil(p_value.tenant_id) = any (p_bound_tenants));
 $$;
 
-comment on function mdm._may_see_value(mdm.aa_job_value, uuid[]) is
-  'Returns whether a value has not expired, and belongs to one of these tenants. NULL stands for all. Private.';
-
+-- Returns the unexpired values with these names, of these tenants. NULL stands for all.
 create or replace function mdm._named_values(p_names text[], p_bound_tenants uuid[])
 returns setof mdm.aa_job_value
 language sql
@@ -25,9 +24,7 @@ as $$
     and mdm._may_see_value(v, p_bound_tenants);
 $$;
 
-comment on function mdm._named_values(text[], uuid[]) is
-  'Returns the unexpired values with these names, of these tenants. NULL stands for all. Private.';
-
+-- Returns the keys of the named values that the login sees. Raises MJ005 if it sees several with one name.
 -- Callers go on with the keys, so a value that another tenant adds meanwhile is neither read nor deleted.
 create or replace function mdm._unambiguous_values(p_names text[])
 returns text[]
@@ -52,9 +49,8 @@ begin
 end
 $$;
 
-comment on function mdm._unambiguous_values(text[]) is
-  'Returns the keys of the named values that the login sees. Raises MJ005 if it sees several with one name. Private.';
-
+-- Returns the tenants that the login sees and the option tenant_id selects. NULL stands for all. Raises MJ005 for an
+-- option outside p_known.
 create or replace function mdm._tenants_of_options(p_options jsonb, p_known text[])
 returns uuid[]
 language plpgsql
@@ -75,10 +71,8 @@ begin
 end
 $$;
 
-comment on function mdm._tenants_of_options(jsonb, text[]) is
-  'Returns the tenants that the login sees and the option tenant_id selects. NULL stands for all. Raises MJ005 for an '
-  'option outside p_known. Private.';
-
+-- Returns the tenant for a write, and deletes its value of this name if that has expired. Raises MJ005 or MJ007 if the
+-- login may not write it.
 -- Prepares a write. An expired value is deleted first, or the new one would inherit its parts.
 create or replace function mdm._clear_expired_value(p_name text, p_tenant_id uuid)
 returns uuid
@@ -110,10 +104,7 @@ begin
 end
 $$;
 
-comment on function mdm._clear_expired_value(text, uuid) is
-  'Returns the tenant for a write, and deletes its value of this name if that has expired. Raises MJ005 or MJ007 if '
-  'the login may not write it. Private.';
-
+-- Deletes up to p_limit values that have expired since p_since, and returns how many.
 -- The default is for a call of an earlier release that is in flight during an upgrade.
 create or replace function mdm._purge_values(p_limit int, p_since timestamptz default '-infinity')
 returns int
@@ -137,6 +128,3 @@ begin
   return v_deleted;
 end
 $$;
-
-comment on function mdm._purge_values(int, timestamptz) is
-  'Deletes up to p_limit values that have expired since p_since, and returns how many. Private.';

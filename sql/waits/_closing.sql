@@ -1,6 +1,7 @@
 -- Deciding whether waits are over. Only the current state counts, so a check may be repeated at any time. The caller
 -- has locked the jobs that wait, and makes them due afterwards.
 
+-- Gives a callback the counts of its batch, unless a member is unfinished.
 -- Dead and cancelled members can be replayed, so such a batch is kept for a replay of its callback. A cancelled
 -- callback gets the counts too.
 create or replace function mdm._close_batch(p_job_id bigint)
@@ -35,9 +36,7 @@ begin
 end
 $$;
 
-comment on function mdm._close_batch(bigint) is
-  'Gives a callback the counts of its batch, unless a member is unfinished. Private.';
-
+-- Points the items of these waits at the jobs that have taken the place of their children.
 -- A child may have continued or been superseded before its wait had committed. Returns the jobs whose waits have
 -- changed.
 create or replace function mdm._update_outdated_items(p_waits mdm.aa_job_wait[])
@@ -67,9 +66,7 @@ begin
 end
 $$;
 
-comment on function mdm._update_outdated_items(mdm.aa_job_wait[]) is
-  'Points the items of these waits at the jobs that have taken the place of their children. Private.';
-
+-- Closes those of these waits that are still over, and returns their jobs. See _wait_outcomes.
 -- The rows exist, so this inserts nothing. It is no update, whose join could reuse a plan that was cached for a much
 -- smaller table.
 create or replace function mdm._save_outcomes(p_waits mdm.aa_job_wait[], p_endings text[], p_places int[])
@@ -98,9 +95,7 @@ begin
 end
 $$;
 
-comment on function mdm._save_outcomes(mdm.aa_job_wait[], text[], int[]) is
-  'Closes those of these waits that are still over, and returns their jobs. See _wait_outcomes. Private.';
-
+-- Closes the open waits of these jobs that have ended, have timed out or are part of a cycle, and returns those jobs.
 -- The number of statements does not depend on the number of workflows. A cycle is looked for here rather than in
 -- open_waits, where two jobs that join each other at the same moment would both see none.
 create or replace function mdm._close_waits(p_job_ids bigint[])
@@ -181,7 +176,3 @@ begin
   return v_closed_ids;
 end
 $$;
-
-comment on function mdm._close_waits(bigint[]) is
-  'Closes the open waits of these jobs that have ended, have timed out or are part of a cycle, and returns those jobs. '
-  'Private.';

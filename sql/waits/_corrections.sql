@@ -1,5 +1,6 @@
 -- Changing what a workflow has been told, by a replay or a corrected signal.
 
+-- Returns the last wait or batch of a job, or NULL if it has none or has saved a step since that wait ended.
 -- The one rule for that: a later step or wait shows that the handler has acted on the outcomes, so they stand. A wait
 -- that a replay has repeated is later than those with higher numbers. A batch is counted again whatever its callback
 -- has saved, because that may have failed on the old counts.
@@ -30,9 +31,7 @@ begin
 end
 $$;
 
-comment on function mdm._unused_wait(bigint) is
-  'Returns the last wait or batch of a job, or NULL if it has none or has saved a step since that wait ended. Private.';
-
+-- Gives the closed wait of a locked job the current values of the signals that it has received.
 create or replace function mdm._correct_signals(p_wait mdm.aa_job_wait)
 returns void
 language plpgsql
@@ -56,9 +55,7 @@ begin
 end
 $$;
 
-comment on function mdm._correct_signals(mdm.aa_job_wait) is
-  'Gives the closed wait of a locked job the current values of the signals that it has received. Private.';
-
+-- Gives the new value of a signal to the pending jobs that have received the old one, and not acted on it.
 -- A job that is running or locked keeps the old value, until a replay or another correction.
 create or replace function mdm._pass_on_correction(p_key text, p_tenant_id uuid, p_value jsonb)
 returns void
@@ -86,6 +83,3 @@ begin
   perform mdm._correct_signals(mdm._unused_wait(g.id)) from unnest(v_job_ids) g (id);
 end
 $$;
-
-comment on function mdm._pass_on_correction(text, uuid, jsonb) is
-  'Gives the new value of a signal to the pending jobs that have received the old one, and not acted on it. Private.';

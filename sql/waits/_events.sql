@@ -1,5 +1,7 @@
 -- Finding and taking the events of aa_job_wait_event.
 
+-- Returns the next value of mdm.wait_scan. No event of these tenants is due before its "since", and "has_events" says
+-- whether one is due by p_until.
 -- While an old snapshot is held, a scan from the start would read every event that has been taken since. So a session
 -- keeps in the setting mdm.wait_scan a time before which it saw no event, and which transactions it could not see yet.
 -- Only those can have added an earlier one, apart from a restore, which _recheck_waits makes up for. Losing the
@@ -53,10 +55,7 @@ begin
 end
 $$;
 
-comment on function mdm._find_first_event(jsonb, uuid[], timestamptz) is
-  'Returns the next value of mdm.wait_scan. No event of these tenants is due before its "since", and "has_events" says '
-  'whether one is due by p_until. Private.';
-
+-- Deletes some due events, skipping locked ones. Returns their number, and the jobs whose waits to check.
 -- An event for a signal or a child is replaced by one for each job that waits for it, because there may be more of
 -- those than one call should check.
 create or replace function mdm._take_events(
@@ -114,9 +113,7 @@ begin
 end
 $$;
 
-comment on function mdm._take_events(timestamptz, timestamptz, uuid[]) is
-  'Deletes some due events, skipping locked ones. Returns their number, and the jobs whose waits to check. Private.';
-
+-- Locks and returns those of these jobs that have an open wait. One that is locked already gets a new event.
 -- Another session that has a job may have read its wait before the event, so that job is left to the next call.
 create or replace function mdm._try_lock_waiters(p_job_ids bigint[])
 returns bigint[]
@@ -139,6 +136,3 @@ begin
   return v_locked_ids;
 end
 $$;
-
-comment on function mdm._try_lock_waiters(bigint[]) is
-  'Locks and returns those of these jobs that have an open wait. One that is locked already gets a new event. Private.';

@@ -2,6 +2,7 @@
 -- each with its own signals and cancellation. Only parents and batches follow a handover: see _job_to_follow. Writes
 -- aa_job_handover.
 
+-- Records that a locked job has continued in an existing job.
 -- A handover is recorded only if a later wait can still name the job. A target that has ended is locked, so that no
 -- purge takes its result before the row has committed. A running target is not, because it may be handing over to this
 -- job at the same moment.
@@ -18,9 +19,8 @@ begin
 end
 $$;
 
-comment on function mdm._record_handover(bigint, bigint) is
-  'Records that a locked job has continued in an existing job. Private.';
-
+-- Points the handovers to these locked jobs, which are about to be deleted, at the jobs that have taken their place, or
+-- else saves their outcomes.
 -- A target may have ended long before the handover, and is then purged first. Keeping it instead would also keep its
 -- idempotency key taken, for as long as jobs hand over to it.
 create or replace function mdm._save_handover_outcomes(p_job_ids bigint[])
@@ -54,7 +54,3 @@ begin
   where h.target_id = any (p_job_ids);
 end
 $$;
-
-comment on function mdm._save_handover_outcomes(bigint[]) is
-  'Points the handovers to these locked jobs, which are about to be deleted, at the jobs that have taken their place, '
-  'or else saves their outcomes. Private.';

@@ -1,6 +1,7 @@
 -- The state of the jobs and signals that a wait is for. Nothing records it: it is read from aa_job and aa_job_signal,
 -- and copied to the item only before they are deleted. These functions only read.
 
+-- Returns the items of a wait, each with the status of a job or deleted, and its copied outcome or value.
 -- An unsent signal and a sleep are pending, and so is a workflow's child that needs a repair. The offsets keep the
 -- planner to the unique indexes. Inlined.
 create or replace function mdm._item_states(p_job_id bigint, p_wait_no int)
@@ -33,9 +34,7 @@ as $$
     and i.wait_no = p_wait_no;
 $$;
 
-comment on function mdm._item_states(bigint, int) is
-  'Returns the items of a wait, each with the status of a job or deleted, and its copied outcome or value. Private.';
-
+-- Returns whether a wait is for its deadline, alone or as one of several of which the first counts.
 create or replace function mdm._is_sleep(p_wait mdm.aa_job_wait)
 returns boolean
 language plpgsql
@@ -54,9 +53,7 @@ begin
 end
 $$;
 
-comment on function mdm._is_sleep(mdm.aa_job_wait) is
-  'Returns whether a wait is for its deadline, alone or as one of several of which the first counts. Private.';
-
+-- Returns an item of a wait that has not ended, if there is one.
 -- The last item is likely to end last. From there the search goes down, so a wait reads each item about once. Inlined.
 create or replace function mdm._next_unfinished(p_wait mdm.aa_job_wait)
 returns table (place int, child_id bigint)
@@ -76,9 +73,7 @@ as $$
   limit 1;
 $$;
 
-comment on function mdm._next_unfinished(mdm.aa_job_wait) is
-  'Returns an item of a wait that has not ended, if there is one. Private.';
-
+-- Returns the item whose end has ended a wait for the first item or the first failure, if there is one.
 -- The times decide, so it does not matter how late this is called. A sleep ends at the deadline. Inlined.
 create or replace function mdm._deciding_item(p_wait mdm.aa_job_wait, p_now timestamptz)
 returns table (place int)
@@ -99,9 +94,7 @@ as $$
   limit 1;
 $$;
 
-comment on function mdm._deciding_item(mdm.aa_job_wait, timestamptz) is
-  'Returns the item whose end has ended a wait for the first item or the first failure, if there is one. Private.';
-
+-- Returns the status and error of a job that has ended, and its result.
 -- A worker that cannot store a result saves the reason under the step jobrunner.dropped_result.
 -- The result is apart from the rest, so that a caller reads a large one only if it needs it. A job that needs a repair
 -- ends only by being deleted. Inlined.
@@ -130,9 +123,7 @@ as $$
   offset 0;
 $$;
 
-comment on function mdm._ending_of_job(bigint) is
-  'Returns the status and error of a job that has ended, and its result. Private.';
-
+-- Adds the result to an outcome that lacks it.
 create or replace function mdm._with_result(p_outcome jsonb, p_result jsonb)
 returns jsonb
 language sql
@@ -145,8 +136,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._with_result(jsonb, jsonb) is 'Adds the result to an outcome that lacks it. Private.';
-
+-- Returns the outcomes of those of these waits that are still over, each in order.
 -- For each wait, p_endings has the status of its unfinished items, or NULL if there should be none, and p_places has
 -- its deciding item. An item that ended after the deadline counts as unfinished, however late this is called. It is a
 -- loop so that results beyond the limit are not collected, and one query so that a purge cannot come between an item
@@ -215,9 +205,7 @@ begin
 end
 $$;
 
-comment on function mdm._wait_outcomes(mdm.aa_job_wait[], text[], int[]) is
-  'Returns the outcomes of those of these waits that are still over, each in order. Private.';
-
+-- Returns the jobs that wait for a job, directly or through others. In a cycle, it is one of them.
 -- It goes up rather than down, because a job has few ancestors and may have many descendants. UNION ends a cycle.
 -- Inlined.
 create or replace function mdm._waiting_ancestors(p_job_id bigint)
@@ -240,9 +228,7 @@ as $$
   select a.id from ancestor a where not a.is_start;
 $$;
 
-comment on function mdm._waiting_ancestors(bigint) is
-  'Returns the jobs that wait for a job, directly or through others. In a cycle, it is one of them. Private.';
-
+-- Returns a workflow that waits for this job, if the job needs a repair.
 create or replace function mdm._parent_awaiting_repair(p_job_id bigint)
 returns bigint
 language plpgsql
@@ -261,6 +247,3 @@ begin
     limit 1);
 end
 $$;
-
-comment on function mdm._parent_awaiting_repair(bigint) is
-  'Returns a workflow that waits for this job, if the job needs a repair. Private.';

@@ -1,5 +1,6 @@
 -- Beginning waits: their rows, children and events. All but the first need the lock on the job that waits.
 
+-- Locks the jobs of open_waits. Raises MJ001 unless each is running under its lease.
 -- In the order of id, as the other calls that end runs. The status is compared as text to keep the planner on the
 -- primary key.
 create or replace function mdm._lock_waiters(p_waits jsonb)
@@ -30,9 +31,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_waiters(jsonb) is
-  'Locks the jobs of open_waits. Raises MJ001 unless each is running under its lease. Private.';
-
+-- Points the items of these locked children at the latest jobs of their workflows.
 -- A key may belong to a job whose workflow has continued under another kind or key. The lock makes continue_job wait,
 -- so that it moves the new item too, and keeps a purge from taking the result. A superseded job is left to
 -- _follow_successors.
@@ -64,9 +63,7 @@ begin
 end
 $$;
 
-comment on function mdm._join_latest_jobs(bigint[]) is
-  'Points the items of these locked children at the latest jobs of their workflows. Private.';
-
+-- Enqueues a JSON array of jobs, each as the item of a wait that p_items has for it.
 -- A job that existed before is shared. It is locked, so that no purge takes its result before the item has committed.
 -- If a purge was first, or the job has just handed its key on to a successor, it is enqueued again.
 create or replace function mdm._enqueue_children(
@@ -121,9 +118,7 @@ begin
 end
 $$;
 
-comment on function mdm._enqueue_children(jsonb, mdm.aa_job_wait_item[], uuid) is
-  'Enqueues a JSON array of jobs, each as the item of a wait that p_items has for it. Private.';
-
+-- Saves new items for the jobs of earlier waits. The JSON array p_joins names the earlier item of each.
 -- The children are locked before their items are read, so that neither a purge nor a successor misses the new items. If
 -- a successor was first, the old item has moved, and that job is locked too.
 create or replace function mdm._join_children(p_joins jsonb, p_items mdm.aa_job_wait_item[])
@@ -167,9 +162,7 @@ begin
 end
 $$;
 
-comment on function mdm._join_children(jsonb, mdm.aa_job_wait_item[]) is
-  'Saves new items for the jobs of earlier waits. The JSON array p_joins names the earlier item of each. Private.';
-
+-- Saves valid waits with their items and events, and enqueues their children.
 -- An empty wait is over at once. It is saved all the same, so that a later run cannot find something to wait for there.
 create or replace function mdm._insert_waits(p_requests mdm._wait_request[], p_actor_principal_id uuid)
 returns void
@@ -253,9 +246,7 @@ begin
 end
 $$;
 
-comment on function mdm._insert_waits(mdm._wait_request[], uuid) is
-  'Saves valid waits with their items and events, and enqueues their children. Private.';
-
+-- Has resolve_waits check the open wait of a job at a time.
 create or replace function mdm._request_check(p_job_id bigint, p_tenant_id uuid, p_due_at timestamptz)
 returns void
 language plpgsql
@@ -266,9 +257,7 @@ begin
 end
 $$;
 
-comment on function mdm._request_check(bigint, uuid, timestamptz) is
-  'Has resolve_waits check the open wait of a job at a time. Private.';
-
+-- Deletes the events for the deadlines of these jobs' waits.
 -- Otherwise the event of a long timeout would outlive its wait. One that is due may be locked, and goes by itself.
 create or replace function mdm._drop_deadlines(p_job_ids bigint[], p_deadlines timestamptz[])
 returns void
@@ -287,9 +276,7 @@ begin
 end
 $$;
 
-comment on function mdm._drop_deadlines(bigint[], timestamptz[]) is
-  'Deletes the events for the deadlines of these jobs'' waits. Private.';
-
+-- Makes a new or locked callback wait for the members of its batch, for the first time or again.
 -- The members may all have ended already, so the batch is checked once it has committed.
 create or replace function mdm._open_batch_wait(p_job_id bigint)
 returns void
@@ -311,6 +298,3 @@ begin
   perform mdm._request_check(p_job_id, v_tenant_id, clock_timestamp());
 end
 $$;
-
-comment on function mdm._open_batch_wait(bigint) is
-  'Makes a new or locked callback wait for the members of its batch, for the first time or again. Private.';

@@ -1,5 +1,7 @@
 -- Where a signal goes, and what it may carry. These functions only read.
 
+-- Returns the key and tenant under which a signal is stored. It is impossible for a job that is done, does not exist or
+-- has another tenant.
 -- The key job/7/review is what operators see, so it is accepted with or without the job and its tenant. That holds only
 -- once the workflow has waited for it: an application's own keys may look the same.
 create or replace function mdm._signal_address(
@@ -41,10 +43,7 @@ begin
 end
 $$;
 
-comment on function mdm._signal_address(text, bigint, uuid) is
-  'Returns the key and tenant under which a signal is stored. It is impossible for a job that is done, does not exist '
-  'or has another tenant. Private.';
-
+-- Returns whether the text of a JSON value has more than p_bytes.
 -- A number of a few bytes can print as 100,000 digits, so those are added up one by one before the whole is printed.
 create or replace function mdm._prints_longer_than(p_value jsonb, p_bytes int)
 returns boolean
@@ -68,9 +67,7 @@ begin
 end
 $$;
 
-comment on function mdm._prints_longer_than(jsonb, int) is
-  'Returns whether the text of a JSON value has more than p_bytes. Private.';
-
+-- Returns whether the open wait of a job is for a signal that has not been sent.
 -- A list asks this for each of its jobs, so of a large fan-out it reads only the start.
 create or replace function mdm._needs_signal(p_job_id bigint)
 returns boolean
@@ -94,6 +91,3 @@ begin
     where w.job_id = p_job_id and w.state = 'open' and (w.wait_no > 0) is true);
 end
 $$;
-
-comment on function mdm._needs_signal(bigint) is
-  'Returns whether the open wait of a job is for a signal that has not been sent. Private.';

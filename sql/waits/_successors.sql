@@ -3,6 +3,7 @@
 -- A key is unique only within a kind, so in another kind it may belong to unrelated work. The successor then goes
 -- without the key, and remembers it in a step: see _dropped_key.
 
+-- Enqueues the successor of a locked job, and returns it, or the existing job that takes its place.
 -- For a successor that keeps both the kind and key of p_job, names a key itself, or has none.
 create or replace function mdm._enqueue_successor(
   p_job mdm.aa_job,
@@ -42,9 +43,8 @@ exception
 end
 $$;
 
-comment on function mdm._enqueue_successor(mdm.aa_job, jsonb, uuid) is
-  'Enqueues the successor of a locked job, and returns it, or the existing job that takes its place. Private.';
-
+-- Enqueues the successor of a locked job with the inherited key p_key, or without it if another workflow holds that key
+-- in the successor's kind.
 -- A workflow holds the keys of all its jobs until it is done, because a newer job with one of them would supersede it.
 -- Another transaction may be taking the key at this moment. Only the enqueue can tell, because it waits for that one.
 -- It is then rolled back, and the next round sees the new holder.
@@ -89,7 +89,3 @@ begin
   insert into mdm.aa_job_step (job_id, name, value) values (o_job_id, 'jobrunner.dropped_key', to_jsonb(p_key));
 end
 $$;
-
-comment on function mdm._enqueue_with_key_if_free(mdm.aa_job, jsonb, text, uuid) is
-  'Enqueues the successor of a locked job with the inherited key p_key, or without it if another workflow holds that '
-  'key in the successor''s kind. Private.';

@@ -1,5 +1,7 @@
 -- The part of maintenance that looks after waits. Writes aa_job_wait_pass and aa_job_wait_event.
 
+-- Reads one item of each of the next p_limit open waits, and adds an event for those that may be over. Returns whether
+-- more are left.
 -- The guarantee behind the events: it finds a wait whose child was ended by hand, or whose event is lost. Each call
 -- goes on where the last one stopped. A long purge has thousands of rounds, so a pass over many waits is followed by a
 -- pause. The caller holds the maintenance lock.
@@ -52,10 +54,8 @@ begin
 end
 $$;
 
-comment on function mdm._recheck_waits(int) is
-  'Reads one item of each of the next p_limit open waits, and adds an event for those that may be over. Returns '
-  'whether more are left. Private.';
-
+-- Rechecks up to p_limit open waits, and closes all that are known to be over. Returns how many it closed, or p_limit
+-- if more are left to recheck.
 -- The record makes v_job_health warn if this keeps failing. No other check would, because a waiting job is not due.
 create or replace function mdm._maintain_waits(p_limit int)
 returns int
@@ -69,7 +69,3 @@ begin
   return case when c_has_more then p_limit else c_jobs end;
 end
 $$;
-
-comment on function mdm._maintain_waits(int) is
-  'Rechecks up to p_limit open waits, and closes all that are known to be over. Returns how many it closed, or p_limit '
-  'if more are left to recheck. Private.';

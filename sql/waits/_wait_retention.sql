@@ -1,6 +1,7 @@
 -- Deleting jobs and signals without taking an outcome that a workflow still needs. It is copied to the workflow's item
 -- first, so a purge never has to skip anything. A batch only counts its members, and counts those as deleted.
 
+-- Deletes the waits of locked jobs that are about to be deleted, and saves their outcomes for their parents.
 create or replace function mdm._erase_waits(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -45,9 +46,7 @@ begin
 end
 $$;
 
-comment on function mdm._erase_waits(bigint[]) is
-  'Deletes the waits of locked jobs that are about to be deleted, and saves their outcomes for their parents. Private.';
-
+-- Forgets which workflows these jobs, which have just been deleted, belonged to.
 -- The row of a workflow's latest job stays as long as an earlier job does, which would otherwise seem to be the end.
 -- So does its handover.
 create or replace function mdm._erase_continuations(p_job_ids bigint[])
@@ -86,9 +85,7 @@ begin
 end
 $$;
 
-comment on function mdm._erase_continuations(bigint[]) is
-  'Forgets which workflows these jobs, which have just been deleted, belonged to. Private.';
-
+-- Returns false only for a job that is done, and so cannot be replayed.
 -- The job may be hidden from this login.
 create or replace function mdm._may_still_run(p_job_id bigint)
 returns boolean
@@ -101,9 +98,7 @@ begin
 end
 $$;
 
-comment on function mdm._may_still_run(bigint) is
-  'Returns false only for a job that is done, and so cannot be replayed. Private.';
-
+-- Deletes up to p_limit signals that have expired since p_since, after saving them for the jobs that wait for them.
 -- The default is for a call of an earlier release that is in flight during an upgrade.
 create or replace function mdm._purge_signals(p_limit int, p_since timestamptz default '-infinity')
 returns int
@@ -139,7 +134,3 @@ begin
   return v_count;
 end
 $$;
-
-comment on function mdm._purge_signals(int, timestamptz) is
-  'Deletes up to p_limit signals that have expired since p_since, after saving them for the jobs that wait for them. '
-  'Private.';

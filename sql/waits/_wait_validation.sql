@@ -1,5 +1,6 @@
 -- The rules for a new wait and for a signal. enqueue_jobs checks the children themselves.
 
+-- Returns p_key, or raises MJ005.
 create or replace function mdm._check_signal_key(p_key text)
 returns text
 language plpgsql
@@ -13,8 +14,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_signal_key(text) is 'Returns p_key, or raises MJ005. Private.';
-
+-- Returns the time at which a duration ends, or NULL for NULL. Raises MJ005 if it is out of range.
 -- A day in the caller's time zone is not always 24 hours, so durations count in seconds.
 create or replace function mdm._time_after(p_duration interval, p_what text)
 returns timestamptz
@@ -28,9 +28,7 @@ begin
 end
 $$;
 
-comment on function mdm._time_after(interval, text) is
-  'Returns the time at which a duration ends, or NULL for NULL. Raises MJ005 if it is out of range. Private.';
-
+-- Returns the deadline of a wait, or NULL. Raises MJ005 if it is out of range.
 -- Returns the end of the timeout or sleep. A time that has passed counts as now, or resolve_waits might skip its event.
 create or replace function mdm._deadline_of(p_request mdm._wait_request)
 returns timestamptz
@@ -55,9 +53,7 @@ begin
 end
 $$;
 
-comment on function mdm._deadline_of(mdm._wait_request) is
-  'Returns the deadline of a wait, or NULL. Raises MJ005 if it is out of range. Private.';
-
+-- Returns the waits of open_waits, each with its number and with what its job has saved under that name.
 create or replace function mdm._parse_waits(p_waits jsonb)
 returns mdm._wait_request[]
 language plpgsql
@@ -86,9 +82,7 @@ begin
 end
 $$;
 
-comment on function mdm._parse_waits(jsonb) is
-  'Returns the waits of open_waits, each with its number and with what its job has saved under that name. Private.';
-
+-- Raises MJ005 unless their jobs may begin these waits.
 -- Cancelling and replaying recurse as deep as the workflow is, and a handler reads all its waits at each start. A wait
 -- that can end early reads all its items whenever one of them ends.
 create or replace function mdm._check_waits(p_requests mdm._wait_request[])
@@ -169,9 +163,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_waits(mdm._wait_request[]) is
-  'Raises MJ005 unless their jobs may begin these waits. Private.';
-
+-- Raises MJ005 if one of these children needs a lock key that the job or an ancestor blocks.
 -- A workflow blocks its strict lock key while it waits, so a later job with that key could never start.
 create or replace function mdm._check_strict_keys(p_job_id bigint, p_jobs jsonb)
 returns void
@@ -202,6 +194,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._check_strict_keys(bigint, jsonb) is
-  'Raises MJ005 if one of these children needs a lock key that the job or an ancestor blocks. Private.';

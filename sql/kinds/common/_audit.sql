@@ -1,3 +1,4 @@
+-- Writes an audit entry about a job, if the enum audit_action has that label.
 -- The platform may own the enum audit_action and lack a label that the installer may not add. The job then works
 -- without that entry. The action is text, because a statement that names a missing label cannot even be planned.
 create or replace function mdm._audit_job(p_action text, p_job_id bigint, p_tenant_id uuid, p_payload jsonb)
@@ -12,6 +13,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._audit_job(text, bigint, uuid, jsonb) is
-  'Writes an audit entry about a job, if the enum audit_action has that label. Private.';

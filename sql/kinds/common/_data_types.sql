@@ -1,5 +1,6 @@
 -- What the labels in ddm_entity_type_attribute.data_type mean. A platform's column may be an enum, so cast it to text.
 
+-- Returns how values of a data type are read: text, number, integer, boolean, date, timestamp, json or unknown.
 -- The one map of labels. Imports, the file reader and sortable indexes all follow it.
 create or replace function mdm._conversion_of(p_data_type text)
 returns text
@@ -18,7 +19,3 @@ as $$
     else 'unknown'
   end;
 $$;
-
-comment on function mdm._conversion_of(text) is
-  'Returns how values of a data type are read: text, number, integer, boolean, date, timestamp, json or unknown. '
-  'Private.';

@@ -4,6 +4,7 @@
 -- last round. That misses a job whose end commits late, or whose row is locked or covered by another job just then.
 -- Every job is therefore read again after a minute and after an hour, and a slow lap keeps revisiting all of them.
 
+-- Returns the next 100 jobs of the lap over a kind's dead and cancelled jobs, and the position after them.
 -- The lap runs backward, so that new deaths cannot keep it from ending. The index of dead jobs has no ID, so a batch
 -- includes all jobs that ended in the same microsecond, which are those of one call at most.
 --
@@ -51,9 +52,8 @@ begin
 end
 $$;
 
-comment on function mdm._revisit_dead_jobs(text, jsonb) is
-  'Returns the next 100 jobs of the lap over a kind''s dead and cancelled jobs, and the position after them. Private.';
-
+-- Returns the next batch of a kind's visible dead and cancelled jobs, with 500 if more are waiting and otherwise 0.
+-- Saves the position.
 -- A cleanup function returns at least o_min_result. Maintenance starts another round after a result of 500, and must do
 -- so even if a batch had nothing to settle, or a cancelled newsletter would delay the jobs behind it for hours.
 create or replace function mdm._take_dead_jobs(p_job_kind text, out o_ids bigint[], out o_min_result int)
@@ -107,10 +107,8 @@ begin
 end
 $$;
 
-comment on function mdm._take_dead_jobs(text) is
-  'Returns the next batch of a kind''s visible dead and cancelled jobs, with 500 if more are waiting and otherwise 0. '
-  'Saves the position. Private.';
-
+-- Returns the UUIDs that these jobs name in a field of their payload, except those that an unfinished job of the same
+-- kind and tenant names too.
 -- No index covers payloads, so this reads the unfinished jobs of the kind, but only once and only those of the tenants
 -- concerned. Pass only jobs that have left something to settle. Pending jobs in p_without are about to be deleted.
 create or replace function mdm._abandoned_objects(
@@ -160,7 +158,3 @@ begin
       where (u.tenant_id is not null and lower(u.payload ->> p_field) in (select unnest(v_object_ids)::text)) is true));
 end
 $$;
-
-comment on function mdm._abandoned_objects(text, text, bigint[], bigint[]) is
-  'Returns the UUIDs that these jobs name in a field of their payload, except those that an unfinished job of the same '
-  'kind and tenant names too. Private.';

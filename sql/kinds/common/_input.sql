@@ -1,5 +1,6 @@
 -- Validating input in the built-in kinds.
 
+-- Raises p_sqlstate with a message, an optional detail and a hint.
 -- Raises an error with one of the engine's SQLSTATEs and a hint. The kinds may not call the engine's private functions,
 -- so they have their own.
 create or replace function mdm._refuse(p_sqlstate text, p_message text, p_detail text, p_hint text)
@@ -16,9 +17,7 @@ begin
 end
 $$;
 
-comment on function mdm._refuse(text, text, text, text) is
-  'Raises p_sqlstate with a message, an optional detail and a hint. Private.';
-
+-- Raises MJ005 unless p_limit is between 1 and 10,000, or NULL for the caller's default.
 -- The same range as in the engine. It bounds a call's memory, and the time for which it holds locks.
 create or replace function mdm._check_row_limit(p_limit int)
 returns void
@@ -34,9 +33,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_row_limit(int) is
-  'Raises MJ005 unless p_limit is between 1 and 10,000, or NULL for the caller''s default. Private.';
-
+-- Parses a UUID, or returns NULL.
 -- A payload can hold anything, so a plain cast could raise.
 create or replace function mdm._uuid_of(p_text text)
 returns uuid
@@ -46,6 +43,3 @@ parallel safe
 as $$
   select case when p_text ~* '^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$' then p_text::uuid end;
 $$;
-
-comment on function mdm._uuid_of(text) is
-  'Parses a UUID, or returns NULL. Private.';

@@ -1,5 +1,6 @@
 -- How the built-in kinds look up their jobs.
 
+-- Returns whether a kind is registered and enabled.
 -- Triggers and maintenance check this before they enqueue, so that the platform's own writes succeed while a kind is
 -- disabled. The work that they ask for waits. If the seed has been lost, their enqueue restores it.
 create or replace function mdm._is_enabled(p_job_kind text)
@@ -13,8 +14,7 @@ as $$
     not exists (select from mdm.aa_job_kind k where k.job_kind = 'cleanup_jobs'));  -- every seed has this kind
 $$;
 
-comment on function mdm._is_enabled(text) is 'Returns whether a kind is registered and enabled. Private.';
-
+-- Returns the job that holds this lease. Errors: MJ001 lease lost, MJ005 wrong job kind.
 -- Locks the job as check_lease does. It also checks the kind, so that a lease on one kind gives no access to another
 -- kind's secrets or state.
 create or replace function mdm._claimed_job(p_job_id bigint, p_lease_no bigint, p_kinds text[])
@@ -40,9 +40,7 @@ begin
 end
 $$;
 
-comment on function mdm._claimed_job(bigint, bigint, text[]) is
-  'Returns the job that holds this lease. Errors: MJ001 lease lost, MJ005 wrong job kind. Private.';
-
+-- Returns the payloads of a kind's visible pending and running jobs.
 -- Two queries, because "status in (...)" matches none of the partial indexes.
 create or replace function mdm._open_payloads(p_job_kind text)
 returns setof jsonb
@@ -60,6 +58,3 @@ as $$
   where j.job_kind = p_job_kind
     and j.status = 'running';
 $$;
-
-comment on function mdm._open_payloads(text) is
-  'Returns the payloads of a kind''s visible pending and running jobs. Private.';

@@ -1,6 +1,7 @@
 -- Where the cleanup functions continue. Each reads one batch in a round, however long the history is. A position only
 -- saves work: without it, a function starts from the beginning.
 
+-- Returns a hash of the tenants that the login is bound to, or 0 if it sees all.
 -- Logins that are bound to different tenants see different rows, so each binding has its own positions.
 create or replace function mdm._position_binding()
 returns bigint
@@ -9,9 +10,7 @@ as $$
   select coalesce(bit_xor(uuid_hash_extended(t.id, 0)), 0) from unnest(mdm.bound_tenants()) t (id);
 $$;
 
-comment on function mdm._position_binding() is
-  'Returns a hash of the tenants that the login is bound to, or 0 if it sees all. Private.';
-
+-- Returns the saved position of a task, or an empty object.
 create or replace function mdm._read_position(p_task text)
 returns jsonb
 language plpgsql
@@ -29,8 +28,7 @@ begin
 end
 $$;
 
-comment on function mdm._read_position(text) is 'Returns the saved position of a task, or an empty object. Private.';
-
+-- Saves the position of a task. Returns false and saves nothing if another session is saving it.
 -- Never waits: a session that holds the row is doing the same work.
 create or replace function mdm._save_position(p_task text, p_position jsonb)
 returns boolean
@@ -67,6 +65,3 @@ begin
   return found;
 end
 $$;
-
-comment on function mdm._save_position(text, jsonb) is
-  'Saves the position of a task. Returns false and saves nothing if another session is saving it. Private.';

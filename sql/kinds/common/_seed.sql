@@ -1,3 +1,4 @@
+-- Inserts the built-in kinds and their retention settings, if missing.
 -- Registers the built-in kinds. An email's body and unsubscribe URL are redacted in views and the audit log. Existing
 -- rows keep the operators' settings; only their functions are updated. The engine calls this too, if the rows have been
 -- lost.
@@ -43,6 +44,3 @@ begin
   on conflict (table_name) do nothing;
 end
 $$;
-
-comment on procedure mdm._seed_kinds() is
-  'Inserts the built-in kinds and their retention settings, if missing. Private.';

@@ -1,5 +1,6 @@
 -- Validating an email, and recording its outcome for each recipient.
 
+-- Raises MJ005 for an email that could never be sent.
 -- Rejects at enqueue an email that could never be sent. The handler checks again, because a job can be enqueued without
 -- send_email.
 create or replace function mdm._check_email(p_to text[], p_subject text, p_text text, p_html text, p_reply_to text)
@@ -36,9 +37,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_email(text[], text, text, text, text) is
-  'Raises MJ005 for an email that could never be sent. Private.';
-
+-- Returns whether an address is suppressed for this tenant or for all tenants.
 -- Suppression is checked when the email is sent, not when it is enqueued.
 create or replace function mdm._email_suppressed(p_tenant_id uuid, p_address text)
 returns boolean
@@ -54,9 +53,7 @@ as $$
       and (s.tenant_id is null or s.tenant_id = p_tenant_id) is true);
 $$;
 
-comment on function mdm._email_suppressed(uuid, text) is
-  'Returns whether an address is suppressed for this tenant or for all tenants. Private.';
-
+-- Records the outcome for one marked recipient.
 -- A sent email is audited in the same transaction.
 create or replace function mdm._record_email(
   p_job_id bigint,
@@ -101,6 +98,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._record_email(bigint, bigint, text, text, text, text) is
-  'Records the outcome for one marked recipient. Private.';

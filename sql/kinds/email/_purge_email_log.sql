@@ -1,3 +1,4 @@
+-- Deletes the old rows without a job from one batch of the email log.
 -- The purge function of aa_email_log; see maintenance/_table_retention.sql. The rows of an existing job stay, because
 -- they keep a retry or replay from sending the same email again.
 create or replace function mdm._purge_email_log(
@@ -40,6 +41,3 @@ begin
   from batch b;
 end
 $$;
-
-comment on function mdm._purge_email_log(timestamptz, text, int) is
-  'Deletes the old rows without a job from one batch of the email log. Private.';

@@ -1,6 +1,7 @@
 -- The words that an import takes as booleans: yes and no, and what Excel writes for TRUE and FALSE, in its main
 -- languages. Letters outside ASCII are escaped, so that the installer works with any client encoding.
 
+-- Returns a word in lower case, as far as the letters of the words for true and false are concerned.
 -- lower() depends on the database's locale: under C it leaves Cyrillic as it is, and in Turkish it changes I to a
 -- dotless i. This function also drops Greek accents, which capitals do not have, and replaces the dotless i and the
 -- final sigma with the ordinary letters.
@@ -21,9 +22,7 @@ as $$
     '\u0445\u044c\u0456i\u03c3\u03b5\u03b5\u03b7\u03b7\u03b9\u03b9\u03bf\u03bf');
 $$;
 
-comment on function mdm._fold_boolean_word(text) is
-  'Returns a word in lower case, as far as the letters of the words for true and false are concerned. Private.';
-
+-- Returns the boolean that a word or digit stands for, or NULL.
 create or replace function mdm._read_boolean(p_text text)
 returns boolean
 language plpgsql
@@ -82,6 +81,3 @@ begin
   end;
 end
 $$;
-
-comment on function mdm._read_boolean(text) is
-  'Returns the boolean that a word or digit stands for, or NULL. Private.';

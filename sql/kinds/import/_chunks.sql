@@ -4,6 +4,7 @@
 -- The statistics never describe a running import: the planner expects one row where there are thousands. So nested
 -- loops are switched off, and each lookup by key is a lateral subquery that "offset 0" or "limit" keeps apart.
 
+-- Returns the same value, as a plain copy in memory.
 -- A large value is stored compressed or apart, and each access to one of its keys would fetch all of it again.
 create or replace function mdm._unpack(p_attributes jsonb)
 returns jsonb
@@ -14,8 +15,7 @@ as $$
   select case when jsonb_typeof(p_attributes) = 'object' then p_attributes || '{}' else p_attributes end;
 $$;
 
-comment on function mdm._unpack(jsonb) is 'Returns the same value, as a plain copy in memory. Private.';
-
+-- Returns the last row number and the size of the next chunk.
 create or replace function mdm._next_import_rows(p_import mdm.aa_import, p_limit int, out o_until int, out o_rows int)
 language sql
 stable
@@ -33,9 +33,8 @@ as $$
     limit p_limit) n;
 $$;
 
-comment on function mdm._next_import_rows(mdm.aa_import, int) is
-  'Returns the last row number and the size of the next chunk. Private.';
-
+-- Returns the pending rows after last_row_no up to p_until and those that they need, with converted values. p_only, if
+-- given, selects among them.
 -- Adds the later rows that this chunk refers to, so that no commit leaves a reference dangling.
 create or replace function mdm._read_chunk(p_import mdm.aa_import, p_until int, p_only int[])
 returns table (row_no int, entity_key text, attributes jsonb)
@@ -93,10 +92,7 @@ as $$
   ) c;
 $$;
 
-comment on function mdm._read_chunk(mdm.aa_import, int, int[]) is
-  'Returns the pending rows after last_row_no up to p_until and those that they need, with converted values. p_only, '
-  'if given, selects among them. Private.';
-
+-- Returns the rows of a chunk with their stored entities, and their problems apart from references.
 -- The file reader stages a line that it cannot split into columns as import_error, and an error cell as an object.
 create or replace function mdm._check_values(p_import mdm.aa_import, p_until int, p_only int[], p_is_merge boolean)
 returns table (
@@ -190,9 +186,7 @@ as $$
   left join (select p.row_no, array_agg(p.error) as errors from problems p group by p.row_no) p on p.row_no = r.row_no;
 $$;
 
-comment on function mdm._check_values(mdm.aa_import, int, int[], boolean) is
-  'Returns the rows of a chunk with their stored entities, and their problems apart from references. Private.';
-
+-- Returns the rows of a chunk with their stored entities, and everything that is wrong with each.
 create or replace function mdm._validate_chunk(
   p_import mdm.aa_import,
   p_until int,
@@ -276,9 +270,7 @@ as $$
   ) e on e.row_no = r.row_no;
 $$;
 
-comment on function mdm._validate_chunk(mdm.aa_import, int, boolean, boolean) is
-  'Returns the rows of a chunk with their stored entities, and everything that is wrong with each. Private.';
-
+-- Decides the outcome of each row of a chunk, and the attributes that its entity gets.
 -- After a replay, later imports may already have written an entity. The result is as if they had come last: one that
 -- replaced the entity supersedes the row, and one that merged keeps its attributes.
 create or replace function mdm._plan_chunk(p_import mdm.aa_import, p_until int, p_is_merge boolean, p_dry_run boolean)
@@ -324,9 +316,7 @@ as $$
   cross join lateral (select case when p_is_merge then coalesce(p.stored, '{}') || p.patch else p.patch end) r (result);
 $$;
 
-comment on function mdm._plan_chunk(mdm.aa_import, int, boolean, boolean) is
-  'Decides the outcome of each row of a chunk, and the attributes that its entity gets. Private.';
-
+-- Adds the counts and sample changes of a chunk to those of its import.
 create or replace function mdm._add_import_progress(p_import_id uuid, p_chunk jsonb, p_max_changes int)
 returns void
 language sql
@@ -344,9 +334,7 @@ as $$
   where s.import_id = p_import_id;
 $$;
 
-comment on function mdm._add_import_progress(uuid, jsonb, int) is
-  'Adds the counts and sample changes of a chunk to those of its import. Private.';
-
+-- Truncates a value for the report of an import.
 create or replace function mdm._shorten_value(p_value jsonb)
 returns jsonb
 language sql
@@ -359,8 +347,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._shorten_value(jsonb) is 'Truncates a value for the report of an import. Private.';
-
+-- Stores the new and changed entities of a chunk unless p_dry_run, and marks and counts its rows.
 -- Writes ddm_entity (in key order, against deadlocks), aa_import_row and aa_import_state.
 create or replace function mdm._apply_chunk(
   p_import mdm.aa_import,
@@ -470,9 +457,7 @@ begin
 end
 $$;
 
-comment on function mdm._apply_chunk(mdm.aa_import, int, boolean) is
-  'Stores the new and changed entities of a chunk unless p_dry_run, and marks and counts its rows. Private.';
-
+-- Rejects a row that the database refuses, and returns 1 if it was pending.
 -- A row is stored together with the later rows that it refers to, so the refusal may have been meant for one of those.
 create or replace function mdm._reject_import_row(p_import mdm.aa_import, p_row_no int, p_reason text)
 returns int
@@ -490,6 +475,3 @@ begin
   return found::int;
 end
 $$;
-
-comment on function mdm._reject_import_row(mdm.aa_import, int, text) is
-  'Rejects a row that the database refuses, and returns 1 if it was pending. Private.';

@@ -1,6 +1,7 @@
 -- Finds stored entities by their keys. Statistics mislead here, because tenants and types differ so much in size. So
 -- each query asks for an order that only the right index returns unsorted.
 
+-- Looks up entities by their exact keys.
 create or replace function mdm._find_entities(p_tenant_id uuid, p_type_id uuid, p_keys text[])
 returns table (entity_key text, id uuid, attributes jsonb)
 language sql
@@ -22,8 +23,7 @@ as $$
     limit 1) f;
 $$;
 
-comment on function mdm._find_entities(uuid, uuid, text[]) is 'Looks up entities by their exact keys. Private.';
-
+-- Returns the first p_limit (NULL: all) entities of a tenant and type.
 create or replace function mdm._list_entities(p_tenant_id uuid, p_type_id uuid, p_limit bigint)
 returns table (entity_key text, id uuid)
 language sql
@@ -41,9 +41,7 @@ as $$
   limit p_limit;
 $$;
 
-comment on function mdm._list_entities(uuid, uuid, bigint) is
-  'Returns the first p_limit (NULL: all) entities of a tenant and type. Private.';
-
+-- A key in lower case and Unicode NFC, without white space and final zeros.
 -- Equal for all keys that mdm._match_spellings could take for one, and for a few others.
 --
 -- The planner inlines this function, and so finds the index in setup/indexes.sql, which repeats its body. An index that
@@ -59,9 +57,7 @@ as $$
     E'[\\s\\u0085\\u00a0\\u1680\\u2000-\\u200b\\u2028\\u2029\\u202f\\u205f\\u2060\\u3000\\ufeff]', '', 'g'), '.0');
 $$;
 
-comment on function mdm._key_stem(text) is
-  'A key in lower case and Unicode NFC, without white space and final zeros. Private.';
-
+-- Whether ddm_entity has the optional index on mdm._key_stem.
 create or replace function mdm._has_stem_index()
 returns boolean
 language sql
@@ -78,8 +74,8 @@ as $$
       end);
 $$;
 
-comment on function mdm._has_stem_index() is 'Whether ddm_entity has the optional index on mdm._key_stem. Private.';
-
+-- Returns at least the entities that these keys may name. Without the optional index, that is all of the tenant and
+-- type, unless each key is stored exactly.
 -- A key that is stored exactly as given needs no other spelling, unless a number format may have padded it.
 create or replace function mdm._find_spellings(p_tenant_id uuid, p_type_id uuid, p_keys text[], p_is_padded boolean)
 returns table (entity_key text, id uuid)
@@ -120,7 +116,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._find_spellings(uuid, uuid, text[], boolean) is
-  'Returns at least the entities that these keys may name. Without the optional index, that is all of the tenant and '
-  'type, unless each key is stored exactly. Private.';

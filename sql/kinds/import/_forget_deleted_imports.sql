@@ -1,3 +1,4 @@
+-- Looks at the state of the next 100 imports, and deletes it if the import is gone.
 -- The platform may own aa_import, so no foreign key removes what we keep about an import.
 create or replace function mdm._forget_deleted_imports()
 returns void
@@ -25,6 +26,3 @@ begin
   perform mdm._save_position('imports', jsonb_build_object('from', c_batch[c_limit + 1]));
 end
 $$;
-
-comment on function mdm._forget_deleted_imports() is
-  'Looks at the state of the next 100 imports, and deletes it if the import is gone. Private.';

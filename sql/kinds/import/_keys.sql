@@ -1,5 +1,7 @@
 -- Matches the keys and references of a whole import to entities, before its first chunk.
 
+-- Gives each pending row the key of its entity, and rejects ambiguous keys. Returns the rows that share their key, and
+-- for each the last row that has it.
 create or replace function mdm._spell_keys(p_import mdm.aa_import, out o_repeated int[], out o_last int[])
 language sql
 as $$
@@ -48,10 +50,7 @@ as $$
     and k.error is null;
 $$;
 
-comment on function mdm._spell_keys(mdm.aa_import) is
-  'Gives each pending row the key of its entity, and rejects ambiguous keys. Returns the rows that share their key, '
-  'and for each the last row that has it. Private.';
-
+-- Replaces the keys in a reference, or in a list of references, with their values in p_spellings.
 create or replace function mdm._respell(p_value jsonb, p_spellings jsonb)
 returns jsonb
 language sql
@@ -66,9 +65,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._respell(jsonb, jsonb) is
-  'Replaces the keys in a reference, or in a list of references, with their values in p_spellings. Private.';
-
+-- Rewrites references to the stored spelling of their keys.
 -- References follow the rule for keys. Whether their entities exist is checked when the row is stored.
 create or replace function mdm._respell_references(p_import mdm.aa_import)
 returns void
@@ -99,9 +96,7 @@ begin
 end
 $$;
 
-comment on function mdm._respell_references(mdm.aa_import) is
-  'Rewrites references to the stored spelling of their keys. Private.';
-
+-- Records which pending rows refer to entities that other rows of the import create.
 -- A row may refer to an entity that a later row creates. With these links, a chunk stores both rows or neither.
 create or replace function mdm._link_rows(p_import mdm.aa_import)
 returns void
@@ -148,6 +143,3 @@ begin
   end loop;
 end
 $$;
-
-comment on function mdm._link_rows(mdm.aa_import) is
-  'Records which pending rows refer to entities that other rows of the import create. Private.';

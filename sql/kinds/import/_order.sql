@@ -3,6 +3,7 @@
 -- 2. A failed import has no such job, so later ones pass it. When it is replayed, it keeps the values that they wrote.
 -- The lock key of the jobs only saves polling: a job gives it up while it waits for a retry.
 
+-- Gives an import its place in the order of submission.
 -- An unfinished import keeps its place, also when it gets another job.
 create or replace function mdm._record_submission(p_import_id uuid, p_job_id bigint, p_submitted_at timestamptz)
 returns void
@@ -18,9 +19,7 @@ as $$
     or s.is_done;
 $$;
 
-comment on function mdm._record_submission(uuid, bigint, timestamptz) is
-  'Gives an import its place in the order of submission. Private.';
-
+-- Returns the imports of a tenant and type that are not done.
 -- Reads around the tenant's history. The order is that of the optional index in setup/indexes.sql, and so selects it.
 create or replace function mdm._unfinished_imports(p_tenant_id uuid, p_type_id uuid)
 returns setof mdm.aa_import
@@ -46,9 +45,7 @@ as $$
   order by i.status);
 $$;
 
-comment on function mdm._unfinished_imports(uuid, uuid) is
-  'Returns the imports of a tenant and type that are not done. Private.';
-
+-- Lists the unfinished imports of a tenant that have a pending or running job, with their places.
 -- Two probes, because "status in" uses neither partial index. An import that was enqueued without the trigger has no
 -- recorded place until its job runs.
 create or replace function mdm._open_imports(p_tenant_id uuid)
@@ -85,9 +82,7 @@ as $$
   group by i.id, i.entity_type_id;
 $$;
 
-comment on function mdm._open_imports(uuid) is
-  'Lists the unfinished imports of a tenant that have a pending or running job, with their places. Private.';
-
+-- Returns the nearest import that must finish before this one starts, if any, and when to look again.
 -- The delay ends just after the earlier job is due, so that a line of waiting imports wakes up in order.
 create or replace function mdm._earlier_import(p_import mdm.aa_import)
 returns table (import_id uuid, retry_after interval)
@@ -114,9 +109,8 @@ as $$
   limit 1;
 $$;
 
-comment on function mdm._earlier_import(mdm.aa_import) is
-  'Returns the nearest import that must finish before this one starts, if any, and when to look again. Private.';
-
+-- Maps the later imports of the same tenant and type that have stored rows to whether they merge; NULL if there are
+-- none.
 -- Imports that an earlier release ran have no place, so their time of upload decides. A platform's own table need not
 -- have that column.
 create or replace function mdm._later_imports(p_import mdm.aa_import)
@@ -149,10 +143,7 @@ as $$
     and coalesce(s.job_id > own.job_id, (to_jsonb(i) ->> 'created_at')::timestamptz > own.submitted_at);
 $$;
 
-comment on function mdm._later_imports(mdm.aa_import) is
-  'Maps the later imports of the same tenant and type that have stored rows to whether they merge; NULL if there are '
-  'none. Private.';
-
+-- Makes the chunks of one tenant and type take turns, so that each sees what the others stored.
 -- Locks a row, because any login could hold an advisory lock against imports.
 create or replace function mdm._lock_import_type(p_import mdm.aa_import)
 returns void
@@ -163,6 +154,3 @@ as $$
   on conflict (slot) do update
   set slot = excluded.slot;
 $$;
-
-comment on function mdm._lock_import_type(mdm.aa_import) is
-  'Makes the chunks of one tenant and type take turns, so that each sees what the others stored. Private.';

@@ -1,5 +1,7 @@
 -- A pass processes the pending rows of an import once. These functions start it, try it out and report on it.
 
+-- Locks and returns the import of a claimed bulk_import, and records its place if it has none. Errors: MJ001 lease
+-- lost, MJ005 no such import, or it is still uploading.
 -- Two jobs of one import take turns on this lock, so no row is processed twice.
 create or replace function mdm._lock_import(p_job_id bigint, p_lease_no bigint)
 returns mdm.aa_import
@@ -32,10 +34,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_import(bigint, bigint) is
-  'Locks and returns the import of a claimed bulk_import, and records its place if it has none. Errors: MJ001 lease '
-  'lost, MJ005 no such import, or it is still uploading. Private.';
-
+-- Locks and returns an import that is not submitted yet. Errors: MJ005 no such import.
 create or replace function mdm._lock_upload(p_import_id uuid)
 returns mdm.aa_import
 language plpgsql
@@ -59,9 +58,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_upload(uuid) is
-  'Locks and returns an import that is not submitted yet. Errors: MJ005 no such import. Private.';
-
+-- Whether the caller of a security definer function may read a table or view.
 -- Upload endpoints have individual grants, which cannot name functions that were added later. So those functions are
 -- open to mdm_producer, and ask here whether the caller may see imports. Inside them, current_user is the owner.
 create or replace function mdm._caller_may_read(p_table regclass)
@@ -73,9 +70,7 @@ as $$
   select has_table_privilege(coalesce(nullif(current_setting('role'), 'none'), session_user), p_table, 'select');
 $$;
 
-comment on function mdm._caller_may_read(regclass) is
-  'Whether the caller of a security definer function may read a table or view. Private.';
-
+-- Raises MJ007 unless the caller may read staged rows.
 create or replace function mdm._require_import_access()
 returns void
 language plpgsql
@@ -88,8 +83,7 @@ begin
 end
 $$;
 
-comment on function mdm._require_import_access() is 'Raises MJ007 unless the caller may read staged rows. Private.';
-
+-- Links the rows of an import and resets its progress.
 -- Also adopts a pass that an earlier release started. Its report then describes only the remaining changes.
 create or replace function mdm._track_import(p_import mdm.aa_import)
 returns void
@@ -104,8 +98,8 @@ as $$
   set progress = excluded.progress;
 $$;
 
-comment on function mdm._track_import(mdm.aa_import) is 'Links the rows of an import and resets its progress. Private.';
-
+-- Starts a pass: matches attribute names, keys and references. Returns the number of rejected rows. Errors: MJ005 a
+-- value of an unknown data type.
 -- The work that needs the whole import. It runs once, before the first chunk.
 create or replace function mdm._start_import(p_import mdm.aa_import)
 returns int
@@ -154,10 +148,7 @@ begin
 end
 $$;
 
-comment on function mdm._start_import(mdm.aa_import) is
-  'Starts a pass: matches attribute names, keys and references. Returns the number of rejected rows. Errors: MJ005 '
-  'a value of an unknown data type. Private.';
-
+-- Builds the report of an import: its counts, sample changes and 20 most frequent errors.
 create or replace function mdm._import_report(p_import_id uuid)
 returns jsonb
 language sql
@@ -190,9 +181,7 @@ as $$
   where r.import_id = p_import_id;
 $$;
 
-comment on function mdm._import_report(uuid) is
-  'Builds the report of an import: its counts, sample changes and 20 most frequent errors. Private.';
-
+-- Marks an import as done and stores its report.
 create or replace function mdm._end_import(p_import_id uuid)
 returns void
 language sql
@@ -212,8 +201,7 @@ as $$
   where l.import_id = p_import_id;
 $$;
 
-comment on function mdm._end_import(uuid) is 'Marks an import as done and stores its report. Private.';
-
+-- Returns the rows that an import would reject, and one row with its report. Changes nothing.
 -- Runs the job's own steps and then undoes their writes, so the two cannot disagree.
 create or replace function mdm._try_import(p_import_id uuid)
 returns table (row_no int, error text, report jsonb)
@@ -248,6 +236,3 @@ exception
     return;
 end
 $$;
-
-comment on function mdm._try_import(uuid) is
-  'Returns the rows that an import would reject, and one row with its report. Changes nothing. Private.';

@@ -1,6 +1,7 @@
 -- The purge function of aa_import_row; see maintenance/_table_retention.sql. Only done imports lose their rows: a
 -- failed one can be resumed at any time. The import itself stays, with its counts and report.
 
+-- Deletes the next processed rows of an import after row p_after. o_after is NULL if none is left.
 -- An export has all rejected rows or none. So they go last and together, if they fit in a batch. Otherwise they go with
 -- the others, and a mark in the report stops exports.
 create or replace function mdm._purge_rows_of(
@@ -47,9 +48,7 @@ begin
 end
 $$;
 
-comment on function mdm._purge_rows_of(mdm.aa_import, int, int, boolean) is
-  'Deletes the next processed rows of an import after row p_after. o_after is NULL if none is left. Private.';
-
+-- Deletes about p_limit staged rows of imports that were done before p_before.
 create or replace function mdm._purge_import_rows(
   p_before timestamptz,
   p_after text,
@@ -119,6 +118,3 @@ begin
   o_after := v_batch[p_limit];
 end
 $$;
-
-comment on function mdm._purge_import_rows(timestamptz, text, int) is
-  'Deletes about p_limit staged rows of imports that were done before p_before. Private.';

@@ -1,3 +1,4 @@
+-- Returns the error of a row that loses to a later one with its key. p_attributes is NULL if unreadable.
 -- mdm.export_import_rejects and mdm._import_report parse the start of this text.
 create or replace function mdm._describe_repeat(p_key text, p_attributes jsonb, p_winner int, p_winning jsonb)
 returns text
@@ -17,9 +18,7 @@ as $$
     end);
 $$;
 
-comment on function mdm._describe_repeat(text, jsonb, int, jsonb) is
-  'Returns the error of a row that loses to a later one with its key. p_attributes is NULL if unreadable. Private.';
-
+-- Of the rows that share a key, rejects all but the last valid one.
 -- Of several rows for one entity the last valid one counts, so they are checked before the others. A row can still
 -- fail later, through a trigger or a row that it refers to. mdm.export_import_rejects then offers the other
 -- rows for its entity again.
@@ -74,6 +73,3 @@ as $$
     and r.row_no = j.row_no
     and j.row_no is distinct from j.winner;
 $$;
-
-comment on function mdm._reject_repeats(mdm.aa_import, int[], int[]) is
-  'Of the rows that share a key, rejects all but the last valid one. Private.';

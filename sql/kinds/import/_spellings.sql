@@ -1,5 +1,6 @@
 -- The rule by which a staged key names an entity.
 
+-- The key under which a staged row is stored.
 -- A row that is matched to an entity has its exact key. An earlier release may have staged others untrimmed.
 create or replace function mdm._staged_key(p_entity_key text, p_entity_id uuid)
 returns text
@@ -10,8 +11,7 @@ as $$
   select case when p_entity_id is null then btrim(p_entity_key) else p_entity_key end;
 $$;
 
-comment on function mdm._staged_key(text, uuid) is 'The key under which a staged row is stored. Private.';
-
+-- The keys in a reference or in a list of references.
 create or replace function mdm._referenced_keys(p_value jsonb)
 returns setof text
 language sql
@@ -23,8 +23,7 @@ as $$
   where jsonb_typeof(e.value) in ('string', 'number', 'boolean');
 $$;
 
-comment on function mdm._referenced_keys(jsonb) is 'The keys in a reference or in a list of references. Private.';
-
+-- Whether a number format adds zeros in the file's key column, or in that of p_attribute_key.
 -- A number format can show 250 as 250.00, and releases have stored such a key in either way.
 create or replace function mdm._is_padded(p_import_id uuid, p_attribute_key text)
 returns boolean
@@ -43,9 +42,7 @@ as $$
       end);
 $$;
 
-comment on function mdm._is_padded(uuid, text) is
-  'Whether a number format adds zeros in the file''s key column, or in that of p_attribute_key. Private.';
-
+-- A key without the zeros that a format may have added.
 create or replace function mdm._comparable_key(p_key text, p_is_padded boolean)
 returns text
 language sql
@@ -55,9 +52,8 @@ as $$
   select case when p_is_padded then regexp_replace(p_key, '^([0-9]+)\.0+$', '\1') else p_key end;
 $$;
 
-comment on function mdm._comparable_key(text, boolean) is
-  'A key without the zeros that a format may have added. Private.';
-
+-- Finds the stored spelling of the key of each pending row, or of the references in p_attribute_key. Returns no row for
+-- a new key.
 -- The one rule for keys: surrounding white space and Unicode form do not matter, nor does case unless the import has
 -- exact keys. Stored keys may already collide under this rule, so the closest spelling wins.
 create or replace function mdm._match_spellings(p_import mdm.aa_import, p_type_id uuid, p_attribute_key text)
@@ -160,7 +156,3 @@ as $$
     or not exists (select from mdm.aa_import_state s where s.import_id = p_import.id and s.exact_keys)
   order by c.row_no, c.given_key, c.distance, c.key, c.id;
 $$;
-
-comment on function mdm._match_spellings(mdm.aa_import, uuid, text) is
-  'Finds the stored spelling of the key of each pending row, or of the references in p_attribute_key. Returns no row '
-  'for a new key. Private.';

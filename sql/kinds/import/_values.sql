@@ -1,5 +1,6 @@
 -- The names and values of staged attributes: cleaning, conversion and checks.
 
+-- Trims white space and byte order marks, and normalises to Unicode NFC.
 -- Removes differences that nobody can see. Most texts are ASCII, and take the quick first branch.
 create or replace function mdm._clean_text(p_text text)
 returns text
@@ -19,9 +20,7 @@ as $$
   end;
 $$;
 
-comment on function mdm._clean_text(text) is
-  'Trims white space and byte order marks, and normalises to Unicode NFC. Private.';
-
+-- Whether a value is what the file reader stages for a cell such as #N/A.
 create or replace function mdm._is_error_cell(p_value jsonb)
 returns boolean
 language sql
@@ -31,9 +30,7 @@ as $$
   select p_value = jsonb_build_object('error', p_value ->> 'error');
 $$;
 
-comment on function mdm._is_error_cell(jsonb) is
-  'Whether a value is what the file reader stages for a cell such as #N/A. Private.';
-
+-- Returns the JSON that a staged value stands for. If there is none, returns the value under the key import_error.
 -- A staged text is JSON to be parsed. Any value may come of that, so a failure needs a mark of its own.
 create or replace function mdm._read_json(p_value jsonb)
 returns jsonb
@@ -53,10 +50,8 @@ exception
 end
 $$;
 
-comment on function mdm._read_json(jsonb) is
-  'Returns the JSON that a staged value stands for. If there is none, returns the value under the key import_error. '
-  'Private.';
-
+-- Converts a value to a data type, as mdm._conversion_of names it. A blank becomes null. A value that cannot be
+-- converted is returned unchanged, or as mdm._read_json marks it.
 -- Accepts only spellings that need no locale. The file reader rewrites regional numbers and dates before staging.
 create or replace function mdm._convert_value(p_value jsonb, p_data_type text)
 returns jsonb
@@ -85,10 +80,7 @@ begin
 end
 $$;
 
-comment on function mdm._convert_value(jsonb, text) is
-  'Converts a value to a data type, as mdm._conversion_of names it. A blank becomes null. A value that cannot be '
-  'converted is returned unchanged, or as mdm._read_json marks it. Private.';
-
+-- Whether a text is an ISO 8601 date or timestamp, as p_data_type says.
 -- Accepts ISO 8601 only, so that no session setting decides what a text means.
 create or replace function mdm._is_moment(p_text text, p_data_type text)
 returns boolean
@@ -112,9 +104,7 @@ exception
 end
 $$;
 
-comment on function mdm._is_moment(text, text) is
-  'Whether a text is an ISO 8601 date or timestamp, as p_data_type says. Private.';
-
+-- Lists the attributes of a type that refer to entities, with the type that they refer to.
 -- "offset 0" keeps the planner from the index on reference_type_id, which holds the references of all types.
 create or replace function mdm._references_of(p_type_id uuid)
 returns table (attribute_key text, type_id uuid, conversion text)
@@ -131,9 +121,8 @@ as $$
   where a.reference_type_id is not null;
 $$;
 
-comment on function mdm._references_of(uuid) is
-  'Lists the attributes of a type that refer to entities, with the type that they refer to. Private.';
-
+-- Renames staged attributes that differ from a registered one only in case or surrounding space, and drops unknown
+-- blank ones.
 -- A loader that passes a header on as it is stages names such as Name, and a blank for each empty column.
 create or replace function mdm._match_attributes(p_import mdm.aa_import)
 returns void
@@ -169,7 +158,3 @@ begin
     and case when jsonb_typeof(r.attributes) = 'object' then r.attributes - v_keys <> '{}' end;
 end
 $$;
-
-comment on function mdm._match_attributes(mdm.aa_import) is
-  'Renames staged attributes that differ from a registered one only in case or surrounding space, and drops unknown '
-  'blank ones. Private.';

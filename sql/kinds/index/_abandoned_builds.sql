@@ -1,6 +1,8 @@
 -- Builds that have no job any more. Dead jobs lead to theirs at once. A discarded job leaves no trace, so each round
 -- also checks the next part of the registry. A locked row waits for a later round.
 
+-- Marks a batch of attributes whose index is building without a job as failed. Returns their number, or at least 500 if
+-- more dead jobs are waiting.
 create or replace function mdm._settle_attribute_indexes()
 returns int
 language plpgsql
@@ -63,10 +65,8 @@ begin
 end
 $$;
 
-comment on function mdm._settle_attribute_indexes() is
-  'Marks a batch of attributes whose index is building without a job as failed. Returns their number, or at least 500 '
-  'if more dead jobs are waiting. Private.';
-
+-- Marks a batch of types whose GIN index is building without a job as failed. Returns their number, or at least 500 if
+-- more dead jobs are waiting.
 create or replace function mdm._settle_gin_indexes()
 returns int
 language plpgsql
@@ -109,7 +109,3 @@ begin
   return greatest(v_count, v_dead.o_min_result);
 end
 $$;
-
-comment on function mdm._settle_gin_indexes() is
-  'Marks a batch of types whose GIN index is building without a job as failed. Returns their number, or at least 500 '
-  'if more dead jobs are waiting. Private.';

@@ -1,5 +1,7 @@
 -- From a claimed index job to its DDL and status.
 
+-- Checks the lease and payload of an index job. Returns the desired index (a NULL definition means none), and whether
+-- this is the last attempt. Errors: MJ001 lease lost, MJ005 invalid payload.
 -- The payload only names the attribute or type. The desired index is read from the platform's tables each time, so jobs
 -- can run in any order when a setting is toggled back and forth.
 create or replace function mdm._index_job(
@@ -48,10 +50,7 @@ begin
 end
 $$;
 
-comment on function mdm._index_job(bigint, bigint) is
-  'Checks the lease and payload of an index job. Returns the desired index (a NULL definition means none), and whether '
-  'this is the last attempt. Errors: MJ001 lease lost, MJ005 invalid payload. Private.';
-
+-- Returns whether a pending or running job has begun to build an index with this definition.
 -- The server finishes a build even if its runner has died, and the index then lacks our comment. By the time a job
 -- finds it, the attribute may want another index or none. So mdm.sync_index saves each definition as a step of its job.
 create or replace function mdm._has_begun_build(p_definition text)
@@ -70,9 +69,8 @@ as $$
       select s.value ->> 'definition' from mdm.aa_job_step s where s.job_id = o.id and s.name = 'index'));
 $$;
 
-comment on function mdm._has_begun_build(text) is
-  'Returns whether a pending or running job has begun to build an index with this definition. Private.';
-
+-- Returns the next statements that make an index match p_definition (NULL: drop it). Errors: MJ004 a manually created
+-- index has the name, 55P03 manual build in progress.
 -- Compares the existing index with the desired one. It counts only if it is valid and has the same definition;
 -- otherwise ours is dropped first. Ours carry a comment, so that a valid index made by hand is never dropped. The
 -- caller holds mdm.lock_index_builds, so an invalid index is left over from a failed build, and not one of ours in
@@ -128,10 +126,7 @@ begin
 end
 $$;
 
-comment on function mdm._index_ddl(text, text, boolean) is
-  'Returns the next statements that make an index match p_definition (NULL: drop it). Errors: MJ004 a manually created '
-  'index has the name, 55P03 manual build in progress. Private.';
-
+-- Sets index_status and index_error of an attribute, or gin_index_status of a type, where they differ.
 -- Does nothing if the attribute or type is deleted, or already has this status.
 create or replace function mdm._set_index_status(
   p_job_kind text,
@@ -158,6 +153,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._set_index_status(text, uuid, text, mdm.index_status, text) is
-  'Sets index_status and index_error of an attribute, or gin_index_status of a type, where they differ. Private.';

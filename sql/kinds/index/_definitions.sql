@@ -1,5 +1,7 @@
 -- The name and definition of the index that an attribute or entity type should have.
 
+-- Returns the unquoted name of an attribute's index, at most 61 bytes: ix_entity_attribute_<first 28 bytes of the
+-- key>_<hash of type and key>.
 -- The name uses the type's ID, so it can still be computed after the type or attribute is deleted. The hash
 -- distinguishes keys that are equal once truncated.
 create or replace function mdm._attribute_index_name(p_entity_type_id uuid, p_attribute_key text)
@@ -12,10 +14,7 @@ as $$
     || left(md5(p_entity_type_id::text || ' ' || p_attribute_key), 12);
 $$;
 
-comment on function mdm._attribute_index_name(uuid, text) is
-  'Returns the unquoted name of an attribute''s index, at most 61 bytes: ix_entity_attribute_<first 28 bytes of the '
-  'key>_<hash of type and key>. Private.';
-
+-- Returns the unquoted name of an entity type's GIN index: ix_entity_attributes_gin_<type_key>.
 -- The prefix leaves 38 of a name's 63 bytes. A longer type key is truncated and gets a hash.
 create or replace function mdm._gin_index_name(p_type_key text)
 returns text
@@ -29,9 +28,7 @@ as $$
     end;
 $$;
 
-comment on function mdm._gin_index_name(text) is
-  'Returns the unquoted name of an entity type''s GIN index: ix_entity_attributes_gin_<type_key>. Private.';
-
+-- Quotes a string for an index definition. Assumes that standard_conforming_strings is on.
 -- Quotes a string as pg_get_indexdef does, never as E'...', so that definitions can be compared as text.
 create or replace function mdm._index_literal(p_text text)
 returns text
@@ -42,9 +39,8 @@ as $$
   select '''' || replace(p_text, '''', '''''') || '''';
 $$;
 
-comment on function mdm._index_literal(text) is
-  'Quotes a string for an index definition. Assumes that standard_conforming_strings is on. Private.';
-
+-- Returns the name and definition of an attribute's index. The definition is NULL if the attribute is deleted, or
+-- neither searchable nor sortable.
 -- A searchable or sortable attribute gets an expression index on the text of its value. A sortable number is cast, or
 -- 10 would sort before 9. The definition is written as pg_get_indexdef prints it.
 create or replace function mdm._attribute_index(
@@ -79,10 +75,7 @@ begin
 end
 $$;
 
-comment on function mdm._attribute_index(uuid, text) is
-  'Returns the name and definition of an attribute''s index. The definition is NULL if the attribute is deleted, or '
-  'neither searchable nor sortable. Private.';
-
+-- Returns the name and definition of an entity type's GIN index. The definition is NULL if it should have none.
 -- The type is looked up by its key, because the index is named after that. The definition is written as pg_get_indexdef
 -- prints it.
 create or replace function mdm._gin_index(p_type_key text, out index_name text, out definition text)
@@ -109,7 +102,3 @@ begin
   end if;
 end
 $$;
-
-comment on function mdm._gin_index(text) is
-  'Returns the name and definition of an entity type''s GIN index. The definition is NULL if it should have none. '
-  'Private.';

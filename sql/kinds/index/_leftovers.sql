@@ -1,5 +1,6 @@
 -- An interrupted build or drop leaves an invalid index. No query uses it, but it can still refuse writes.
 
+-- Returns the invalid indexes of attributes and types that nobody is building, with the kind of their jobs.
 -- The index of a running build is invalid too. Other logins' builds hide their index in the progress view, so this
 -- takes it to be the table's newest.
 create or replace function mdm._leftover_indexes()
@@ -25,9 +26,7 @@ as $$
     end;
 $$;
 
-comment on function mdm._leftover_indexes() is
-  'Returns the invalid indexes of attributes and types that nobody is building, with the kind of their jobs. Private.';
-
+-- Enqueues a job that drops each leftover index, unless one is unfinished.
 -- A job drops its own leftover. This covers those that have died, were stopped, or wait for a retry.
 create or replace function mdm._enqueue_leftover_drops()
 returns void
@@ -41,6 +40,3 @@ begin
   where mdm._is_enabled(l.job_kind);
 end
 $$;
-
-comment on function mdm._enqueue_leftover_drops() is
-  'Enqueues a job that drops each leftover index, unless one is unfinished. Private.';

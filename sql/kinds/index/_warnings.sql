@@ -1,5 +1,7 @@
 -- The warnings of index_sync and gin_backfill.
 
+-- Warns if the lock table is too small for all connections to use ddm_entity at once. amount is the number of its
+-- indexes.
 -- To plan a query, PostgreSQL locks every index of its table until the transaction ends. The shared lock table has
 -- max_locks_per_transaction entries for each server process, and twice as many for their holders. Here all transactions
 -- lock the same indexes, so it is the holders that run out. Spare shared memory may postpone that, but is not reserved.
@@ -34,10 +36,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_table_warnings() is
-  'Warns if the lock table is too small for all connections to use ddm_entity at once. amount is the number of its '
-  'indexes. Private.';
-
+-- Returns a warning for each leftover index of a kind.
 create or replace function mdm._leftover_warnings(p_job_kind text)
 returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
 language sql
@@ -49,8 +48,7 @@ as $$
   where l.job_kind = p_job_kind;
 $$;
 
-comment on function mdm._leftover_warnings(text) is 'Returns a warning for each leftover index of a kind. Private.';
-
+-- Warns about the leftover indexes of attributes, and about more indexes than the lock table can take.
 -- mdm.job_warnings finds these two functions by their names.
 create or replace function mdm._index_sync_warnings()
 returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
@@ -61,14 +59,10 @@ as $$
   select w.* from mdm._lock_table_warnings() w;
 $$;
 
-comment on function mdm._index_sync_warnings() is
-  'Warns about the leftover indexes of attributes, and about more indexes than the lock table can take. Private.';
-
+-- Warns about the leftover indexes of entity types.
 create or replace function mdm._gin_backfill_warnings()
 returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
 language sql
 as $$
   select w.* from mdm._leftover_warnings('gin_backfill') w;
 $$;
-
-comment on function mdm._gin_backfill_warnings() is 'Warns about the leftover indexes of entity types. Private.';

@@ -1,3 +1,5 @@
+-- Deletes up to p_limit events that were dispatched from p_from until p_before, oldest first. Keeps those with a dead
+-- delivery, unless they are older than p_dead_before.
 -- Events with a dead delivery stay, and there may be millions. So this gives up after it has passed p_max_kept events
 -- that it cannot delete, and returns where to continue. NULL means that it has reached p_before.
 create or replace function mdm._delete_old_events(
@@ -65,10 +67,8 @@ begin
 end
 $$;
 
-comment on function mdm._delete_old_events(timestamptz, timestamptz, timestamptz, int, int) is
-  'Deletes up to p_limit events that were dispatched from p_from until p_before, oldest first. Keeps those with a dead '
-  'delivery, unless they are older than p_dead_before. Private.';
-
+-- Deletes up to p_limit events whose retention has ended, and passes at most about 5,000 that must stay. Returns their
+-- number, and whether another call would get further.
 -- Each event is read when it reaches retention_done, and again at retention_dlq. A slow lap over the older ones finds
 -- those that were locked then, or have lost their dead delivery since.
 create or replace function mdm._compact_events(p_limit int, out o_deleted int, out o_has_more boolean)
@@ -116,7 +116,3 @@ begin
   perform mdm.note_upkeep('compact', o_deleted);
 end
 $$;
-
-comment on function mdm._compact_events(int) is
-  'Deletes up to p_limit events whose retention has ended, and passes at most about 5,000 that must stay. Returns '
-  'their number, and whether another call would get further. Private.';

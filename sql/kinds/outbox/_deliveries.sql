@@ -3,6 +3,8 @@
 -- A delivery is looked up with "(event_id, endpoint_id) between key and key", which only the primary key can answer.
 -- Given two equalities and stale statistics, the planner may read all deliveries of the endpoint for each lookup.
 
+-- Returns whether a job runs under this lease, or may do so because it is hidden from this login. Returns false for
+-- NULL.
 -- A delivery belongs to the lease that claimed it, and is free again once that job finishes or is recovered. A
 -- tenant-bound login cannot see other tenants' jobs, so it must assume that their leases hold. Testing status =
 -- 'running' would attract the planner to the partial index of running jobs, which is full of dead entries.
@@ -24,10 +26,8 @@ as $$
       and not exists (select from mdm.aa_job j where j.id = p_job_id));
 $$;
 
-comment on function mdm._holds_lease(bigint, bigint) is
-  'Returns whether a job runs under this lease, or may do so because it is hidden from this login. Returns false for '
-  'NULL. Private.';
-
+-- Stores the results of posts as delivered, failed (retried with the kind's backoff) or dlq, and returns the updated
+-- deliveries.
 -- Updates only the deliveries that this lease still holds. Others may belong to another job by now.
 create or replace function mdm._store_deliveries(p_job_id bigint, p_lease_no bigint, p_results jsonb)
 returns table (event_id bigint, endpoint_id uuid, answered boolean)
@@ -66,10 +66,7 @@ begin
 end
 $$;
 
-comment on function mdm._store_deliveries(bigint, bigint, jsonb) is
-  'Stores the results of posts as delivered, failed (retried with the kind''s backoff) or dlq, and returns the updated '
-  'deliveries. Private.';
-
+-- Sets dispatched_at on those events whose deliveries have all completed.
 -- An event is dispatched when its last delivery completes. The events are locked first, because two sessions may
 -- complete the last two deliveries at once.
 create or replace function mdm._mark_events_dispatched(p_event_ids bigint[])
@@ -94,6 +91,3 @@ begin
       offset 0);
 end
 $$;
-
-comment on function mdm._mark_events_dispatched(bigint[]) is
-  'Sets dispatched_at on those events whose deliveries have all completed. Private.';

@@ -1,5 +1,6 @@
 -- Finding the deliveries that are due, without reading the endpoints that have none.
 
+-- Returns the endpoints that have open deliveries and that the login may see, with the time of the first.
 -- Jumps from one endpoint to the next in the index of open deliveries. A bound login starts from its own endpoints
 -- instead, which spares it those of other tenants.
 create or replace function mdm._waiting_endpoints()
@@ -54,9 +55,7 @@ begin
 end
 $$;
 
-comment on function mdm._waiting_endpoints() is
-  'Returns the endpoints that have open deliveries and that the login may see, with the time of the first. Private.';
-
+-- Locks the due deliveries that a job may post to these endpoints, each searched from its start.
 -- Pass the endpoints in the order of their first delivery. Then the first p_limit that have something to post include
 -- the oldest p_limit deliveries, and the others need not be read.
 create or replace function mdm._lock_due_deliveries(
@@ -129,9 +128,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_due_deliveries(bigint, int, int, uuid[], timestamptz[]) is
-  'Locks the due deliveries that a job may post to these endpoints, each searched from its start. Private.';
-
+-- Returns when the next unclaimed delivery that the login may see can be posted, or NULL if there is none.
 create or replace function mdm._next_delivery_at()
 returns timestamptz
 language plpgsql
@@ -157,9 +154,7 @@ begin
 end
 $$;
 
-comment on function mdm._next_delivery_at() is
-  'Returns when the next unclaimed delivery that the login may see can be posted, or NULL if there is none. Private.';
-
+-- Enqueues an outbox_dispatch and returns true, unless one is due already or the kind is disabled.
 create or replace function mdm._enqueue_dispatch_unless_due()
 returns boolean
 language plpgsql
@@ -183,6 +178,3 @@ begin
   return true;
 end
 $$;
-
-comment on function mdm._enqueue_dispatch_unless_due() is
-  'Enqueues an outbox_dispatch and returns true, unless one is due already or the kind is disabled. Private.';

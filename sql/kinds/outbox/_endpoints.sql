@@ -1,5 +1,6 @@
 -- How an endpoint's responses pause, resume or disable it.
 
+-- Clamps a Retry-After value to between a second and a day. Returns NULL for NULL.
 -- An endpoint chooses this number, so it can neither cause a busy loop nor hold its deliveries forever.
 create or replace function mdm._retry_after(p_seconds double precision)
 returns interval
@@ -10,9 +11,8 @@ as $$
   select case when p_seconds is not null then make_interval(secs => least(greatest(p_seconds, 1), 86400)) end;
 $$;
 
-comment on function mdm._retry_after(double precision) is
-  'Clamps a Retry-After value to between a second and a day. Returns NULL for NULL. Private.';
-
+-- Returns the results of posts without those that would pause an endpoint for the same delivery again. Keeps those with
+-- a Retry-After.
 -- An event that always times out or gets a 502 would otherwise pause its endpoint at every retry, for longer each time.
 -- So only its first such failure counts against the endpoint. One that is really down still fails new events, and each
 -- of those doubles its pause. Call this before the results are stored.
@@ -40,10 +40,7 @@ begin
 end
 $$;
 
-comment on function mdm._without_repeated_failures(jsonb) is
-  'Returns the results of posts without those that would pause an endpoint for the same delivery again. Keeps those '
-  'with a Retry-After. Private.';
-
+-- Pauses, resumes or disables endpoints according to the results of their posts.
 -- Pauses endpoints that are silent or overloaded, resumes those that answer, and disables those that are gone.
 create or replace function mdm._update_endpoints(p_endpoint_ids uuid[], p_results jsonb)
 returns void
@@ -109,9 +106,7 @@ begin
 end
 $$;
 
-comment on function mdm._update_endpoints(uuid[], jsonb) is
-  'Pauses, resumes or disables endpoints according to the results of their posts. Private.';
-
+-- Deletes the rows of aa_webhook_gone for those of these endpoints that were enabled or deleted.
 -- Once an endpoint is enabled again, switching it off is the operator's decision. Locking the endpoint keeps a
 -- concurrent 410 from being forgotten.
 create or replace function mdm._delete_gone_marks(p_endpoint_ids uuid[])
@@ -142,9 +137,7 @@ begin
 end
 $$;
 
-comment on function mdm._delete_gone_marks(uuid[]) is
-  'Deletes the rows of aa_webhook_gone for those of these endpoints that were enabled or deleted. Private.';
-
+-- Calls _delete_gone_marks for the next 100 rows of aa_webhook_gone.
 create or replace function mdm._delete_next_gone_marks()
 returns void
 language plpgsql
@@ -162,6 +155,3 @@ begin
   perform mdm._save_position('gone endpoints', jsonb_build_object('from', c_batch[c_limit + 1]));
 end
 $$;
-
-comment on function mdm._delete_next_gone_marks() is
-  'Calls _delete_gone_marks for the next 100 rows of aa_webhook_gone. Private.';

@@ -1,5 +1,6 @@
 -- Creating the deliveries of new events, in bounded batches.
 
+-- Locks up to 1,000 new events after p_after whose tenants are not in p_served.
 -- Other tenants' events must not wait behind a backlog, but no index finds them. So this looks at the newest events,
 -- and at the next part of the backlog, and returns where the next search continues.
 create or replace function mdm._lock_other_tenants_events(
@@ -61,9 +62,8 @@ begin
 end
 $$;
 
-comment on function mdm._lock_other_tenants_events(uuid[], bigint, bigint) is
-  'Locks up to 1,000 new events after p_after whose tenants are not in p_served. Private.';
-
+-- Creates about 10,000 deliveries at most for these locked events. Returns how many events it has planned, and the
+-- subscribers that the login may see.
 -- Creates a delivery for each endpoint that subscribes to an event, even while a 410 has disabled it. A tenant may have
 -- hundreds of endpoints, so the events take turns by tenant until the batch is full.
 create or replace function mdm._insert_deliveries(
@@ -128,10 +128,8 @@ begin
 end
 $$;
 
-comment on function mdm._insert_deliveries(bigint[]) is
-  'Creates about 10,000 deliveries at most for these locked events. Returns how many events it has planned, and the '
-  'subscribers that the login may see. Private.';
-
+-- Creates the deliveries of the next 1,000 new events from p_from, and of some other tenants' events behind them.
+-- Returns whether more may be left, where to continue, and the endpoints concerned.
 -- Each event has its own planned_at, because a cursor over IDs would skip events that commit late. p_from only lets a
 -- busy job skip the index entries of the events that it has planned.
 create or replace function mdm._plan_events(
@@ -182,10 +180,7 @@ begin
 end
 $$;
 
-comment on function mdm._plan_events(bigint, bigint) is
-  'Creates the deliveries of the next 1,000 new events from p_from, and of some other tenants'' events behind them. '
-  'Returns whether more may be left, where to continue, and the endpoints concerned. Private.';
-
+-- Returns whether an event from before p_before still waits for its deliveries to be created.
 -- Reads only the oldest events. Any dispatch job plans everybody's events, so a backlog counts for a bound login too,
 -- whose own events may be behind it.
 create or replace function mdm._has_new_events(p_before timestamptz)
@@ -213,6 +208,3 @@ begin
       and (c_tenant_ids is null or e.tenant_id = any (c_tenant_ids) or e.place = c_limit));
 end
 $$;
-
-comment on function mdm._has_new_events(timestamptz) is
-  'Returns whether an event from before p_before still waits for its deliveries to be created. Private.';

@@ -1,3 +1,5 @@
+-- Returns up to 100 warnings about failing or disabled endpoints and dead deliveries, taking turns between the three.
+-- Returns none while the kind is paused.
 -- The dispatch job succeeds whatever the endpoints answer, so their failures need warnings of their own.
 -- mdm.job_warnings finds this function by its name.
 create or replace function mdm._outbox_dispatch_warnings()
@@ -31,7 +33,3 @@ as $$
   order by row_number() over (partition by p.name order by e.endpoint_id), p.name
   limit 100;
 $$;
-
-comment on function mdm._outbox_dispatch_warnings() is
-  'Returns up to 100 warnings about failing or disabled endpoints and dead deliveries, taking turns between the three. '
-  'Returns none while the kind is paused. Private.';

@@ -46,7 +46,7 @@ begin
   end
   $$;
   comment on function mdm._refuse_other_ddl() is
-    'Event trigger that limits index logins to index builds and their own tables. Private.';
+    'Event trigger that limits index logins to index builds and their own tables.';
   revoke all on function mdm._refuse_other_ddl() from public;
   -- If another role had created this function first, it could replace it and act as any superuser who runs DDL.
   alter function mdm._refuse_other_ddl() owner to current_user;

@@ -1,5 +1,6 @@
 -- The scope of a reindex, and its position within that scope.
 
+-- Returns the other open transactions that have written to ddm_entity, except those of reindexes.
 -- A writer's trigger may have read the searchable attributes before a change to them committed, and the writer's new
 -- rows are invisible until it commits. So a reindex waits for open writers, as CREATE INDEX CONCURRENTLY does. Other
 -- reindexes insert nothing. They are recognized by a shared advisory lock, which blocks nobody.
@@ -20,9 +21,7 @@ as $$
   ) w;
 $$;
 
-comment on function mdm._entity_writers() is
-  'Returns the other open transactions that have written to ddm_entity, except those of reindexes. Private.';
-
+-- Returns the ID of the entity type in a reindex payload, or NULL for all types. Errors: MJ005 invalid payload.
 -- Validates the payload of a reindex.
 create or replace function mdm._reindex_type(p_payload jsonb)
 returns uuid
@@ -60,10 +59,8 @@ begin
 end
 $$;
 
-comment on function mdm._reindex_type(jsonb) is
-  'Returns the ID of the entity type in a reindex payload, or NULL for all types. Errors: MJ005 invalid payload. '
-  'Private.';
-
+-- Returns a digest of a reindex's tenant, type, searchable attributes and vector function. NULL means all tenants or
+-- all types.
 -- If the searchable attributes or the vector's function change while a reindex runs or waits to retry, the rows that it
 -- has rebuilt are out of date. The digest detects that.
 create or replace function mdm._reindex_digest(p_tenant_id uuid, p_entity_type_id uuid)
@@ -90,10 +87,8 @@ begin
 end
 $$;
 
-comment on function mdm._reindex_digest(uuid, uuid) is
-  'Returns a digest of a reindex''s tenant, type, searchable attributes and vector function. NULL means all tenants or '
-  'all types. Private.';
-
+-- Returns the position of a reindex: its counts, its last row, and the transactions that it waits for. Saves a new one
+-- when a pass starts.
 -- The position is a step of the job. Each chunk saves it in the transaction that rebuilds its rows, so after a crash
 -- the job resumes from the last committed chunk. If the digest has changed, it starts over.
 --
@@ -124,7 +119,3 @@ begin
     'rows_rebuilt', 0, 'rows_changed', 0, 'chunks', 0, 'started_at', clock_timestamp()));
 end
 $$;
-
-comment on function mdm._start_or_resume_reindex(mdm.aa_job, uuid) is
-  'Returns the position of a reindex: its counts, its last row, and the transactions that it waits for. Saves a new '
-  'one when a pass starts. Private.';

@@ -2,6 +2,7 @@
 -- binds that body to the function itself rather than to its name, so nobody can drop the function and put another in
 -- its place.
 
+-- Returns the platform's function for search vectors, or NULL if the default applies.
 create or replace function mdm._search_vector_function()
 returns regproc
 language sql
@@ -15,9 +16,7 @@ as $$
     and d.refclassid = 'pg_catalog.pg_proc'::regclass;
 $$;
 
-comment on function mdm._search_vector_function() is
-  'Returns the platform''s function for search vectors, or NULL if the default applies. Private.';
-
+-- Refuses a function for search vectors that an index login could replace. Errors: MJ007.
 -- A role that can replace the function can run code as our owner. An index login has the privileges of ddm_entity's
 -- owner, and perhaps of other roles. Memberships can change after the registration, so each chunk of a reindex or
 -- import asks.
@@ -52,9 +51,7 @@ begin
 end
 $$;
 
-comment on function mdm._check_search_vector_function(regproc) is
-  'Refuses a function for search vectors that an index login could replace. Errors: MJ007. Private.';
-
+-- Makes mdm._search_vector call this function, or the default if it is NULL.
 create or replace procedure mdm._define_search_vector(p_function regproc)
 language plpgsql
 set search_path = pg_catalog, pg_temp
@@ -66,12 +63,9 @@ begin
       -- A body in quotes binds nothing, so the platform remains free to alter its table.
       'language plpgsql as ''begin return mdm._entity_search_vector(p_entity.attributes, p_keys); end''');
   comment on function mdm._search_vector(mdm.ddm_entity, text[]) is
-    'Returns an entity''s search vector. mdm.set_search_vector_function rewrites this function. Private.';
+    'Returns an entity''s search vector. mdm.set_search_vector_function rewrites this function.';
 end
 $$;
-
-comment on procedure mdm._define_search_vector(regproc) is
-  'Makes mdm._search_vector call this function, or the default if it is NULL. Private.';
 
 -- An upgrade keeps the registration. An adoption must write it again, to give it our owner.
 do $$

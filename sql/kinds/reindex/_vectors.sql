@@ -1,5 +1,7 @@
 -- Computing search vectors, and updating a chunk of them.
 
+-- Returns the search vector of the attributes in p_keys, never NULL. It uses the configuration "simple", and covers the
+-- first 100,000 characters of the strings and numbers at any depth.
 -- The default, which a platform can replace with mdm.set_search_vector_function.
 create or replace function mdm._entity_search_vector(p_attributes jsonb, p_keys text[])
 returns tsvector
@@ -31,10 +33,7 @@ begin
 end
 $$;
 
-comment on function mdm._entity_search_vector(jsonb, text[]) is
-  'Returns the search vector of the attributes in p_keys, never NULL. It uses the configuration "simple", and covers '
-  'the first 100,000 characters of the strings and numbers at any depth. Private.';
-
+-- Returns the sorted keys of a type's searchable attributes.
 create or replace function mdm._searchable_keys(p_entity_type_id uuid)
 returns text[]
 language plpgsql
@@ -51,9 +50,8 @@ begin
 end
 $$;
 
-comment on function mdm._searchable_keys(uuid) is
-  'Returns the sorted keys of a type''s searchable attributes. Private.';
-
+-- Locks ddm_entity rows. Returns those before the first that another transaction holds (blocked_at), and their types.
+-- Deleted rows are omitted.
 -- Never waits for a lock, so a reindex can neither deadlock nor hold up writers while it waits. The chunk ends before
 -- the first row that another transaction has locked.
 --
@@ -92,10 +90,7 @@ begin
 end
 $$;
 
-comment on function mdm._lock_chunk(uuid[]) is
-  'Locks ddm_entity rows. Returns those before the first that another transaction holds (blocked_at), and their types. '
-  'Deleted rows are omitted. Private.';
-
+-- Rebuilds search_vector for these entities, which have these types, and returns how many changed.
 -- The caller has locked the rows. Vectors that are already correct are not written. The UPDATE has no order that could
 -- tie it to the primary key, so it is planned each time, for the table's present size.
 create or replace function mdm._rebuild_vectors(p_ids uuid[], p_type_ids uuid[])
@@ -131,6 +126,3 @@ begin
   return v_changed;
 end
 $$;
-
-comment on function mdm._rebuild_vectors(uuid[], uuid[]) is
-  'Rebuilds search_vector for these entities, which have these types, and returns how many changed. Private.';

@@ -1,3 +1,5 @@
+-- Returns up to p_limit entities of a tenant and type (NULL: all) that follow the position p_after, which is a tenant,
+-- type and id. last_seen is the next position, and is_last says that the scope has ended.
 -- Walks the index on (tenant, type, id) from a position. The query has a lower bound only, and the loop decides where
 -- the scope ends, because any other condition spoils the scan. Beside an equality on the type, it starts at the type's
 -- first row instead of the position. With a row comparison as the upper bound, it runs on to the tenant's last row.
@@ -76,7 +78,3 @@ begin
   end loop;
 end
 $$;
-
-comment on function mdm._walk_entities(uuid, uuid, uuid[], int) is
-  'Returns up to p_limit entities of a tenant and type (NULL: all) that follow the position p_after, which is a '
-  'tenant, type and id. last_seen is the next position, and is_last says that the scope has ended. Private.';

@@ -1,3 +1,5 @@
+-- Returns the attachment and tenant of a claimed virus_scan, and whether this is its last attempt. Errors: MJ001 lease
+-- lost, MJ005 invalid payload.
 -- The first step of every function that a virus_scan handler calls: checks the lease and the payload.
 create or replace function mdm._scan_job(
   p_job_id bigint,
@@ -24,7 +26,3 @@ begin
   is_last := v_job.attempts >= v_job.max_attempts;
 end
 $$;
-
-comment on function mdm._scan_job(bigint, bigint) is
-  'Returns the attachment and tenant of a claimed virus_scan, and whether this is its last attempt. Errors: MJ001 '
-  'lease lost, MJ005 invalid payload. Private.';

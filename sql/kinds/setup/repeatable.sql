@@ -122,6 +122,7 @@
 
 -- [old functions: in a new section, so that those of an adopted copy have their owner by now]
 \ir ../../setup/act_as/owner.sql
+\ir ../../setup/private_comments.sql
 \ir ../../setup/compat/overloads.sql
 
 -- [kinds, grants]
