@@ -112,7 +112,7 @@ begin
     perform mdm._park_blocked_jobs(v_ids || v_blocked_ids, p_kinds);
   end if;
   if v_has_expired then
-    perform mdm._expire_overdue(p_limit => 500, p_now => v_now);
+    perform mdm._expire_overdue(mdm._most_expired_per_claim(), v_now);
   end if;
 
   -- 3. An idle runner may have skipped these jobs, or their limits, during the moment in which they were locked.
