@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack
 from dataclasses import dataclass
 from time import monotonic, sleep
 from typing import Final
@@ -12,11 +12,10 @@ import psycopg
 from kit import Bench
 from machine import Stopwatch, family_mb, wal_bytes
 from queues import OURS, Queue, load, unfinished, worker
-from tables import Connection, settle, together, wait_until
+from tables import Connection, settle
 
 LONGEST_SECONDS: Final = 60.0
 LOOK_SECONDS: Final = 0.2
-WARM_UP_SHARE: Final = 0.2  # of the jobs; meanwhile, a new runner starts and opens its connections
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,21 +31,14 @@ class Drained:
 def load_and_drain(bench: Bench, queue: Queue, dsn: str, jobs: int) -> Drained:
     """Enqueue so many jobs of ours, let the server come to rest, and drain them with a new runner."""
     load(queue, dsn, jobs)
-    with psycopg.connect(dsn, autocommit=True) as conn:
+    with psycopg.connect(dsn, autocommit=True) as conn, unfinished(OURS, dsn) as left, ExitStack() as stack:
         settle(conn)
-        return drain_loaded(bench, queue, dsn, conn, jobs)
-
-
-def drain_loaded(bench: Bench, queue: Queue, dsn: str, conn: Connection, jobs: int, commands: int = 1) -> Drained:
-    """Drain so many due jobs of ours with new runners, which all begin together."""
-    bench.forget()
-    with unfinished(OURS, dsn) as left, ExitStack() as stack:
+        bench.forget()
 
         def start() -> list[int]:
-            with together(dsn, commands) if commands > 1 else nullcontext():
-                return [stack.enter_context(worker(bench, queue, dsn)).pid for _ in range(commands)]
+            return [stack.enter_context(worker(bench, queue, dsn)).pid]
 
-        return time_drain(bench, queue, conn, jobs, left, start, warm_up=int(WARM_UP_SHARE * jobs))
+        return time_drain(bench, queue, conn, jobs, left, start)
 
 
 def time_drain(
@@ -56,20 +48,12 @@ def time_drain(
     jobs: int,
     left: Callable[[], int],
     start: Callable[[], Sequence[int]],
-    warm_up: int = 0,
 ) -> Drained:
-    """Call `start`, which lets the workers begin and returns their process IDs, and time the jobs.
-
-    The clock starts once `warm_up` jobs have begun. That would be unfair between different queues, because each has
-    claimed a different number of the other jobs by then.
-    """
+    """Call `start`, which lets the workers begin and returns their process IDs, and time the jobs."""
     wal = wal_bytes(conn)
     rest = int(queue.work.beside_computing)  # that job never ends
     stopwatch = Stopwatch()
     pids = start()
-    if warm_up:
-        wait_until(lambda: bench.started() > warm_up, LONGEST_SECONDS, f"the start of {queue.name} ({queue.work.name})")
-        stopwatch = Stopwatch()
     resident = _watch(lambda: bench.started() >= jobs and left() <= rest, pids)
     seconds, cpu_seconds = stopwatch.read()
     done = (jobs if queue.driver else bench.started()) - (left() - rest)
@@ -78,8 +62,7 @@ def time_drain(
     wal = wal_bytes(conn) - wal
     if queue.work.writes:
         _check_rows(conn, queue, jobs)
-    timed = jobs - warm_up
-    return Drained(timed / seconds, cpu_seconds / timed * 1e6, wal / jobs, resident)
+    return Drained(jobs / seconds, cpu_seconds / jobs * 1e6, wal / jobs, resident)
 
 
 def _check_rows(conn: Connection, queue: Queue, jobs: int) -> None:

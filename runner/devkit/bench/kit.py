@@ -45,7 +45,6 @@ class Options:
     quick: bool = False
     json: bool = False
     peers: Sequence[str] = ()  # the names of those to measure
-    large: bool = False
     minutes: float | None = None
     runs: int = 1
     workloads: Sequence[str] = ()

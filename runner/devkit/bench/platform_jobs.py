@@ -19,9 +19,10 @@ from machine import precise_seconds
 from paces import OWN_NAME, Pace, follow
 from psycopg import sql
 from tables import Connection, settle
-from webhooks import add_events
 
 PAUSE_SECONDS: Final = 0.02  # between the statements of the reader and of the writer
+SECRET: Final = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3"
+EVENTS_A_COMMIT: Final = 10
 ENTITY: Final = "tenant_id = %s and entity_type_id = %s and entity_key = %s"
 READ: Final = "select attributes from mdm.ddm_entity where " + ENTITY
 WRITE: Final = """update mdm.ddm_entity set attributes = attributes || '{"population": 1}' where """ + ENTITY
@@ -137,13 +138,30 @@ def _stage(conn: Connection, table: LiteralString, import_id: UUID | None, rows:
 
 def _deliver(bench: Bench, events: int) -> Pace:
     with endpoint() as consumer, bench.database() as dsn, _connect(dsn) as conn:
-        add_events(conn, consumer.port, 1, events)
+        _add_events(conn, consumer.port, events)
         with bench.runner(dsn, kinds="outbox_dispatch", environ={"JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.1"}) as runner:
             pace = follow(conn, runner, lambda: consumer.posts, events)
         delivered = _number(conn, "select count(*) from mdm.aa_webhook_delivery where status = 'delivered'")
     if not events == delivered == consumer.posts:
         raise SystemExit(f"bench: {events} events, {delivered} delivered, {consumer.posts} posts")
     return pace
+
+
+def _add_events(conn: Connection, port: int, events: int) -> None:
+    """Add an endpoint, and write its events as business transactions do, some in each commit."""
+    [(tenant,)] = conn.execute("insert into mdm.aa_tenant (id) values (gen_random_uuid()) returning id").fetchall()
+    conn.execute(
+        "insert into mdm.aa_webhook_endpoint (tenant_id, url, secret) values (%s, %s, %s)",
+        (tenant, f"http://127.0.0.1:{port}/hook", SECRET),
+    )
+    for _ in range(events // EVENTS_A_COMMIT):
+        conn.execute(
+            """insert into mdm.aa_outbox_event (tenant_id, event_type, object_type, object_id, payload)
+               select %s, 'entity.updated', 'entity', n::text, jsonb_build_object('n', n)
+               from generate_series(1, %s) n""",
+            (tenant, EVENTS_A_COMMIT),
+        )
+    settle(conn)
 
 
 @contextmanager

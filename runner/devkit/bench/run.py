@@ -54,7 +54,6 @@ def main(arguments: list[str] | None = None) -> int:
         metavar="NAME",
         help=f"run this peer too (repeatable): {', '.join(peer_names)}",
     )
-    parser.add_argument("--large", action="store_true", help="scale: also beside 10,000,000 done rows")
     parser.add_argument("--slow-cpu", action="store_true", help="slow down the CPU for the server and all workers")
     parser.add_argument(
         "--minutes",
@@ -127,7 +126,6 @@ def main(arguments: list[str] | None = None) -> int:
         options.quick,
         options.json,
         peer_names if options.peers else options.peer,
-        options.large,
         options.minutes,
         runs,
         options.workload,

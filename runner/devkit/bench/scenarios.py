@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from backlogs import backlog
 from celery_tasks import celery
 from customers import customers
 from enqueueing import enqueue
@@ -17,21 +16,14 @@ from kit import Bench
 from limits import limits
 from noops import drain
 from orm_jobs import orm, orm_backlog, orm_network
-from pages import dashboard
 from pickups import pickup
 from platform_jobs import platform
 from rates import rates
-from retention import retention
-from scaling import scale
 from slow_jobs import slow_job
 from snapshots import held_snapshot, mixed
-from staging import import_file, import_xlsx
 from streams import late_commits, steady
-from supervised import databases, processes
 from sweeps import sweep
-from throttled import throttled
 from trickles import trickle
-from webhooks import webhooks
 from workflows import workflows
 from workloads import waiting, workloads
 from writes import computing, distant, network, write
@@ -56,24 +48,14 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "late-commits": late_commits,
     "held-snapshot": held_snapshot,
     "mixed": mixed,
-    "backlog": backlog,
-    "scale": scale,
     "fleet": fleet,
-    "throttled": throttled,
     "rates": rates,
     "limits": limits,
     "incidents": incidents,
     "fair": fair,
     "sweep": sweep,
     "fan-out": fan_out,
-    "retention": retention,
     "platform": platform,
-    "import-file": import_file,
-    "import-xlsx": import_xlsx,
-    "webhooks": webhooks,
-    "processes": processes,
     "celery": celery,
-    "databases": databases,
-    "dashboard": dashboard,
     "customers": customers,
 }

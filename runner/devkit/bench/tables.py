@@ -23,22 +23,6 @@ ENSURE_COMPUTING: Final = """
 Connection = psycopg.Connection[Any]
 
 
-def fill(dsn: str, kind: str, jobs: int) -> float:
-    """Enqueue so many jobs in calls of 1,000; return jobs a second."""
-    with psycopg.connect(dsn, autocommit=True) as conn:
-        batch = conn.execute(
-            "select jsonb_agg(jsonb_build_object('job_kind', %s::text)) from generate_series(1, 1000)", (kind,)
-        )
-        [(text,)] = batch.fetchall()
-        payload = Jsonb(text)
-        began = monotonic()
-        for _ in range(jobs // 1000):
-            conn.execute("select count(*) from mdm.enqueue_jobs(%s)", (payload,))
-        seconds = monotonic() - began
-        settle(conn)
-    return jobs / seconds
-
-
 def fill_with(dsn: str, work: Work, jobs: int) -> None:
     """Register the kind and the tenants of a workload, and enqueue its jobs."""
     names = ("max_running", "max_running_per_tenant", "max_rate", "max_rate_per_tenant", "fair", "audit_level")
