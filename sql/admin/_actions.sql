@@ -1,7 +1,8 @@
 -- Locking, replaying and cancelling jobs for an administrator.
 
--- Locks and returns a job. Raises MJ002 if it does not exist, and MJ004 unless its status is in p_states.
--- Locks a job for an administrator's action, which p_act and p_hint describe in the error for a wrong status.
+-- Locks a job for an administrator's action, and returns it. Raises MJ002 if it does not exist, and MJ004 unless its
+-- status is in p_states.
+-- p_act names the action in the error for a wrong status, and p_hint is that error's hint.
 create or replace function mdm._lock_for_admin(p_job_id bigint, p_states mdm.job_status[], p_act text, p_hint text)
 returns mdm.aa_job
 language plpgsql
@@ -55,8 +56,8 @@ begin
 end
 $$;
 
--- Makes a locked job pending again with its attempts reset, and audits job_replay.
--- Makes a locked dead or cancelled job pending again. The caller has checked _is_replayable.
+-- Makes a locked dead or cancelled job pending again with its attempts reset, and audits job_replay.
+-- The caller has checked _is_replayable.
 create or replace function mdm._replay_locked(p_job mdm.aa_job, p_reason text, p_actor_principal_id uuid)
 returns void
 language plpgsql

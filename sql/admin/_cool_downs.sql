@@ -2,7 +2,7 @@
 -- delays of throttled jobs outlast their cool-downs, so they end even if none is in force. Writes aa_job_cool_down,
 -- aa_job_wake_up, and what _end_throttling_delays writes.
 
--- Whether the arguments of end_cool_down, and the tenants of its login, select a scope.
+-- Returns whether the arguments of end_cool_down, and the tenants of its login, select a scope.
 create or replace function mdm._is_selected_scope(
   p_per_tenant boolean,
   p_tenant_id uuid,
@@ -22,8 +22,9 @@ as $$
     end;
 $$;
 
--- Whether the arguments of _end_cool_downs select a scope with this lock key (NULL = none).
--- p_per_tenant names a single scope, which leaves out the lock keys within it. Inlined, like the one above.
+-- Returns whether the arguments of _end_cool_downs select a scope with this lock key (NULL = none).
+-- p_per_tenant of end_cool_down names a single scope, which leaves out the lock keys within it. This function is
+-- inlined, like _is_selected_scope.
 create or replace function mdm._is_selected_key(p_lock_key text, p_wanted_per_tenant boolean, p_wanted_lock_key text)
 returns boolean
 language sql

@@ -1,7 +1,6 @@
 -- Merging the declaration of a kind or shared limit in application code with its stored settings and schedule.
 
--- Returns the members of p_new that are missing or different in p_old.
--- Compares two JSON objects by their top-level keys.
+-- Returns the top-level members of the JSON object p_new that are missing or different in p_old.
 create or replace function mdm._changed_keys(p_new jsonb, p_old jsonb)
 returns jsonb
 language plpgsql
@@ -31,8 +30,8 @@ begin
 end
 $$;
 
--- Applies the declared settings for _merge_declaration, and returns the outcomes.
--- Applies the settings that differ between two declarations of a locked kind or shared limit.
+-- Applies the settings that differ between two declarations of a locked kind or shared limit, and returns the outcomes
+-- for _merge_declaration.
 create or replace function mdm._declare_settings(p_name text, p_old jsonb, p_new jsonb, p_actor_principal_id uuid)
 returns table (outcome text, setting text, value text)
 language plpgsql
@@ -71,8 +70,8 @@ begin
 end
 $$;
 
--- Applies the declared schedule for _merge_declaration, and returns the outcomes.
--- Applies the difference between two declarations of the schedule that is named after a kind.
+-- Applies the difference between two declarations of the schedule that is named after a kind, and returns the outcomes
+-- for _merge_declaration.
 create or replace function mdm._declare_schedule(
   p_job_kind text,
   p_old jsonb,

@@ -1,8 +1,9 @@
 -- Deleting jobs, and cleaning up the work that they leave unfinished.
 
--- Calls the cleanup function of each kind for these unfinished jobs. Raises 55P03 if a row that it needs is locked.
--- When an unfinished job is deleted or replayed, whatever it was working on must not stay in progress, because nothing
--- would finish it. Only the kind knows what that is, so this calls its cleanup_function.
+-- Calls the cleanup_function of each kind for these jobs, which are not done. Raises 55P03 if a row that it needs is
+-- locked.
+-- When such a job is deleted or replayed, whatever it was working on must not stay in progress, because nothing would
+-- finish it. Only the kind knows what that is.
 create or replace function mdm._run_cleanup_hooks(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -31,8 +32,8 @@ begin
 end
 $$;
 
--- Deletes jobs with their steps and waits, after calling the cleanup functions of their kinds.
--- Deletes locked jobs and everything that belongs to them. The caller writes the audit.
+-- Deletes locked jobs and everything that belongs to them, such as their steps and waits.
+-- The cleanup functions of their kinds are called first, for the jobs that are not done. The caller writes the audit.
 create or replace function mdm._erase_jobs(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -80,7 +81,6 @@ begin
 end
 $$;
 
--- Deletes locked jobs, and audits a snapshot of each one that was not done.
 -- Deletes locked jobs. Each one that was not done leaves a snapshot in the audit log, redacted as its kind requires.
 create or replace function mdm._delete_jobs(p_job_ids bigint[], p_reason text, p_actor_principal_id uuid)
 returns void

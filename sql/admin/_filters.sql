@@ -1,7 +1,7 @@
 -- Selecting jobs by a JSON filter, for the bulk actions here and the listings in queries/.
 
--- Validates a filter, and resolves its tenant name and times. Raises MJ005 if it is invalid.
--- Checks that a filter has only the keys in p_keys and valid values, and replaces a tenant name with its id.
+-- Validates a filter, and returns it with its times parsed and a tenant name replaced by the tenant's ID. Raises MJ005
+-- for an invalid value, or a key that is not in p_keys.
 create or replace function mdm._parse_filter(p_filter jsonb, p_keys text[])
 returns jsonb
 language plpgsql
@@ -42,8 +42,8 @@ exception
 end
 $$;
 
--- Like _parse_filter, but raises MJ006 for an empty filter without {"all": true}.
--- Parses the filter of a function that changes many jobs. To select all jobs, the filter must say so.
+-- Parses the filter of a function that changes many jobs, like _parse_filter.
+-- Raises MJ006 for an empty filter: to select all jobs, the filter must say so with {"all": true}.
 create or replace function mdm._parse_bulk_filter(p_filter jsonb, p_keys text[])
 returns jsonb
 language plpgsql
@@ -62,8 +62,8 @@ begin
 end
 $$;
 
--- Returns whether a job matches a filter.
--- Applies a filter from _parse_filter. It is plain SQL, so that the planner inlines it.
+-- Returns whether a job matches a filter from _parse_filter.
+-- It is plain SQL, so that the planner inlines it.
 create or replace function mdm._matches_filter(p_job mdm.aa_job, p_filter jsonb)
 returns boolean
 language sql
@@ -87,11 +87,11 @@ as $$
       or mdm._error_fingerprint((p_job).last_error) = mdm._error_fingerprint(p_filter ->> 'similar_error'));
 $$;
 
--- Returns up to p_rows ids of jobs with a status (NULL for any), in the order of list_jobs, after the key p_before.
+-- Returns up to p_rows IDs of jobs with a status (NULL for any), in the order of list_jobs, after the key p_before.
 -- p_tenant_id applies to pending jobs only.
--- Reads a page of job ids in listing order: pending jobs in claim order, running jobs oldest first, and finished jobs
--- latest first. Without a status the newest job comes first. Each kind is read from its index in that order, so a page
--- costs the same in a table of any size.
+-- Pending jobs come in claim order, running jobs oldest first, and finished jobs latest first. Without a status the
+-- newest job comes first. Each kind is read from its index in that order, so a page costs the same in a table of any
+-- size.
 create or replace function mdm._page_job_ids(
   p_status mdm.job_status,
   p_job_kind text,

@@ -178,8 +178,8 @@ begin
 end
 $$;
 
--- Has a locked job that is being replayed wait again for what has failed, and replays those children. A callback counts
--- its batch again.
+-- Makes a locked job that is being replayed wait again for what has failed, and replays those children. A callback
+-- counts its batch again.
 -- Children that cannot be replayed lose their item, and open_waits enqueues them anew.
 create or replace function mdm._repeat_last_wait(p_job_id bigint, p_reason text, p_actor_principal_id uuid)
 returns void

@@ -3,7 +3,7 @@
 --
 -- A "series" is one or more cool-downs of a scope, each of which began shortly after the previous one had ended.
 
--- When the series of a cool-down began.
+-- Returns when the series of a cool-down began.
 create or replace function mdm._series_start(p_cool_down mdm.aa_job_cool_down)
 returns timestamptz
 language sql
@@ -13,7 +13,7 @@ as $$
   select coalesce(p_cool_down.repeats_since, p_cool_down.started_at);
 $$;
 
--- A sentence with the scope of a cool-down, p_state, and its reason if the login may see that.
+-- Returns a sentence with the scope of a cool-down, p_state, and its reason if the login may see that.
 -- A cool-down for all tenants may come from the job of a tenant that a bound login must not see.
 create or replace function mdm._describe_cool_down(
   p_cool_down mdm.aa_job_cool_down,
@@ -43,7 +43,7 @@ begin
 end
 $$;
 
--- Whether a cool-down covers a job now, or did so recently enough to explain its wait.
+-- Returns whether a cool-down covers a job now, or did so recently enough to explain its wait.
 -- The jobs that have piled up need a while to drain. So a series of cool-downs still explains a wait after its end, for
 -- as long as the series itself has lasted.
 create or replace function mdm._has_waited_for_cool_down(p_job mdm.aa_job, p_warn_after interval)
@@ -65,7 +65,7 @@ begin
 end
 $$;
 
--- Whether a job in the scope of a cool-down may have been done after p_since.
+-- Returns whether a job in the scope of a cool-down may have been done after p_since.
 -- If the jobs of other tenants or lock keys fill the sample, nothing is known, and the answer is yes.
 create or replace function mdm._may_have_finished_jobs(p_cool_down mdm.aa_job_cool_down, p_since timestamptz)
 returns boolean

@@ -4,7 +4,7 @@
 -- blocker_id is the job that is in the way, if the login may see it. moved_at is when the obstacle last let a job pass;
 -- NULL means that it never does by itself.
 
--- The jobs that occupy this job's lock key, or a limit on these kinds in this scope, and since when.
+-- Returns the jobs that occupy this job's lock key, or a limit on these kinds in this scope, and since when.
 -- Unlike _running_jobs, this hides the jobs of other tenants.
 create or replace function mdm._slot_holders(p_job mdm.aa_job, p_scope text, p_job_kinds text[])
 returns table (id bigint, since timestamptz)
@@ -81,7 +81,7 @@ begin
 end
 $$;
 
--- The lock key and concurrency limits that a pending job waits for.
+-- Returns the lock key and concurrency limits that a pending job waits for.
 create or replace function mdm._limit_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
 language plpgsql
@@ -140,7 +140,7 @@ begin
 end
 $$;
 
--- The run of a schedule without overlap that keeps the lock key of a pending job.
+-- Returns the run of a schedule without overlap that keeps the lock key of a pending job.
 -- A run that is running with the key is left to _limit_obstacles.
 create or replace function mdm._run_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
@@ -165,7 +165,7 @@ begin
 end
 $$;
 
--- The older job that a pending job waits for under strict_order, or a dead job itself if it blocks its key.
+-- Returns the older job that a pending job waits for under strict_order, or a dead job itself if it blocks its key.
 -- A running blocker is left to _limit_obstacles.
 create or replace function mdm._order_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint)
@@ -211,7 +211,7 @@ begin
 end
 $$;
 
--- The rates that a pending job waits for.
+-- Returns the rates that a pending job waits for.
 create or replace function mdm._rate_obstacles(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
 returns table (reason text, detail text, moved_at timestamptz)
 language plpgsql
@@ -242,7 +242,7 @@ begin
 end
 $$;
 
--- The cool-down that holds a pending job back, or will do so once the job is due.
+-- Returns the cool-down that holds a pending job back, or will do so once the job is due.
 create or replace function mdm._cool_down_obstacles(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
 returns table (reason text, detail text, until timestamptz)
 language plpgsql
@@ -257,7 +257,7 @@ begin
 end
 $$;
 
--- Whether a due job must leave the next slot or token of its shared limit to another member.
+-- Returns an obstacle if a due job must leave the next slot or token of its shared limit to another member.
 -- The turns are in an unlogged table, which a standby cannot read.
 create or replace function mdm._turn_obstacles(p_job mdm.aa_job, p_kind mdm.aa_job_kind)
 returns table (reason text, detail text)
@@ -295,7 +295,7 @@ as $$
     end);
 $$;
 
--- The batch, children, signals or sleep that a pending job waits for.
+-- Returns the batch, children, signals or sleep that a pending job waits for.
 -- Of a large wait, only the items just before an unfinished one are counted.
 create or replace function mdm._wait_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint)
@@ -359,7 +359,7 @@ begin
 end
 $$;
 
--- The wait or the time that a pending job waits for. A retry last moved at its first failure.
+-- Returns the wait or the time that a pending job waits for. For a retry, moved_at is the time of its first failure.
 create or replace function mdm._time_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint, moved_at timestamptz)
 language plpgsql
@@ -389,8 +389,8 @@ begin
 end
 $$;
 
--- Why no runner can claim a pending job: none serves its kind or tenant, they lack connections, or all workers are
--- busy.
+-- Returns why no runner can claim a pending job: none serves its kind or tenant, they lack connections, or all workers
+-- are busy.
 -- Runners are recorded in an unlogged table, so a standby cannot tell and returns no row.
 create or replace function mdm._runner_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, blocker_id bigint, moved_at timestamptz)
@@ -451,7 +451,7 @@ begin
 end
 $$;
 
--- Whether a pending job is a postponed suspect, or all its runners are isolating other jobs.
+-- Returns an obstacle if a pending job is a postponed suspect, or if all its runners are isolating other jobs.
 -- A runner claims nothing while it clears its process for an isolated job and starts it, which takes up to c_longest.
 create or replace function mdm._isolation_obstacles(p_job mdm.aa_job)
 returns table (detail text, until timestamptz, blocker_id bigint)
@@ -486,7 +486,7 @@ begin
 end
 $$;
 
--- Names the holder of a lock. A prepared one has no pid.
+-- Describes the transaction that holds a lock. p_pid is NULL for a prepared transaction, which has no process.
 create or replace function mdm._transaction_of(p_pid int)
 returns text
 language sql
@@ -496,8 +496,8 @@ as $$
   select coalesce('the open transaction of pid ' || p_pid::text, 'a prepared transaction in pg_prepared_xacts');
 $$;
 
--- The session that has locked a due job.
--- Claims skip locked rows. They also lock them for a moment, which a job that has just become due would show.
+-- Returns the session that has locked a due job.
+-- Claims skip locked rows. They also lock rows for a moment themselves, so a job that has just become due is left out.
 create or replace function mdm._lock_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text)
 language plpgsql
@@ -515,7 +515,7 @@ begin
 end
 $$;
 
--- Whether new sessions on this primary may not write.
+-- Returns whether new sessions on this primary may not write.
 -- A monitor's own login is often read-only, so only a setting of the database or the server counts.
 create or replace function mdm._is_database_read_only()
 returns boolean
@@ -538,7 +538,7 @@ begin
 end
 $$;
 
--- The table lock or read-only setting that keeps claims from taking a due job.
+-- Returns the table lock or read-only setting that keeps claims from taking a due job.
 -- These stop every claim. A request for a table lock does so while it still waits.
 create or replace function mdm._database_obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text)
@@ -563,7 +563,7 @@ begin
 end
 $$;
 
--- Everything that keeps a job from starting, except the jobs ahead of it in its lane.
+-- Returns everything that keeps a job from starting, except the jobs ahead of it in its lane.
 create or replace function mdm._obstacles(p_job mdm.aa_job)
 returns table (reason text, detail text, until timestamptz, blocker_id bigint, moved_at timestamptz)
 language plpgsql

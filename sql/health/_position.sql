@@ -1,7 +1,7 @@
 -- Tells explain_job which due jobs start before a job. Every count stops at 1,000, so that its cost does not grow with
 -- the backlog. These functions only read.
 
--- A job's own kind, and the kinds whose jobs can start in its place.
+-- Returns a job's own kind, and the kinds whose jobs can start in its place.
 -- Another kind competes with a job if all of the job's runners serve it, or if both need room in one shared limit. A
 -- kind that is paused, or stopped by a limit that the job does not share, takes nothing away.
 create or replace function mdm._competing_kinds(p_job mdm.aa_job, p_kind mdm.aa_job_kind, p_now timestamptz)
@@ -31,7 +31,8 @@ begin
 end
 $$;
 
--- In a fair kind and at one priority: how many jobs of its tenant are ahead of a job, and whether others have any due.
+-- Returns how many jobs of its own tenant are ahead of a job in a fair kind, and whether other tenants have due jobs.
+-- Both count only the job's kind and priority.
 -- This finds the jobs of a fair lane that are hidden behind a long backlog. A bound login learns nothing about other
 -- tenants here.
 create or replace function mdm._position_in_turns(
@@ -62,7 +63,7 @@ begin
 end
 $$;
 
--- Puts a count into words; NULL for none.
+-- Says how many jobs of p_kinds are ahead of a job, or returns NULL if there are none.
 create or replace function mdm._describe_jobs_ahead(p_jobs bigint, p_most int, p_kinds text)
 returns text
 language sql

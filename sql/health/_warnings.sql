@@ -20,9 +20,9 @@ exception
 end
 $$;
 
--- Returns the runners whose registration has expired or was lost while they had running jobs.
--- Returns the runners that stopped reporting without unregistering, and still have running jobs. Their registration has
--- expired, or was lost with the server. A worker that never registered may be alive, so it is not listed.
+-- Returns the runners that stopped reporting without unregistering, and still have running jobs.
+-- Their registration has expired, or was lost with the server. A worker that never registered may be alive, so it is
+-- not listed.
 create or replace function mdm._vanished_runners()
 returns table (runner_id text, seen_at timestamptz, jobs bigint)
 language plpgsql

@@ -77,9 +77,9 @@ begin
 end
 $$;
 
--- Returns jobs finished after p_since that lack an audit row, or were audited as done twice. NULL means no bound.
--- Compares jobs that finished after p_since (NULL: all, infinity: none) with audit rows from p_entry on (NULL: all).
--- Both are counted in one aggregate, because a join might reuse a plan that was made for an empty table.
+-- Returns the jobs that finished after p_since (NULL: all, infinity: none) and lack an audit row, or were audited as
+-- done twice. Reads the audit rows from the ID p_entry on (NULL: all).
+-- Jobs and audit rows are counted in one aggregate, because a join might reuse a plan that was made for an empty table.
 create or replace function mdm._audit_violations(p_since timestamptz, p_entry bigint)
 returns table (name text, job_id bigint)
 language plpgsql
@@ -146,9 +146,10 @@ end
 $$;
 
 -- Chooses a range of finished jobs (after o_since) and audit rows (from o_entry) that is cheap to compare.
--- Picks the newest p_entries audit IDs, and a time from p_since on such that all jobs that finished later have their
--- audit rows among them. Each kind contributes at most its share of p_jobs done jobs, and as many dead or stopped ones.
--- o_since is infinity if nothing can be checked: the platform's audit log has no indexed id, or it grows too fast.
+-- The rows are those with the newest p_entries IDs. o_since is a time from p_since on such that all jobs that finished
+-- later have their audit rows among them. Each kind contributes at most its share of p_jobs done jobs, and as many dead
+-- or stopped ones. o_since is infinity if nothing can be checked: the platform's audit log has no indexed id, or it
+-- grows too fast.
 create or replace function mdm._audit_slice(
   p_since timestamptz,
   p_jobs int,

@@ -1,9 +1,11 @@
 -- Records the statistics of past minutes, in bounded pieces. Writes aa_job_minute, aa_job_minute_part and
 -- aa_job_quarter_hour.
 
--- The first period between two times whose statistics one call can compute. No event is before it.
--- Chooses the period that one call records: at most c_most_events of all kinds together, unless more have the very same
--- time. It starts at the first event, so that it is never empty, and shrinks until it is short enough.
+-- Returns the first period between two times whose statistics one call can record. No event lies between p_from and its
+-- start.
+-- The period has at most c_most_events events of all kinds together, unless more have the very same time. If the whole
+-- range has more, the period starts at the first event, so that it is never empty, and shrinks until it is short
+-- enough.
 create or replace function mdm._period_to_record(
   p_from timestamptz,
   p_latest timestamptz,
@@ -36,9 +38,9 @@ end
 $$;
 
 -- Records the statistics of the minutes and quarter hours that ended since the last call, and deletes those older than
--- a week. Returns how many minutes remain to be recorded. Does nothing for a tenant-bound login.
--- Records statistics before the purge deletes the jobs. A tenant-bound login sees only some jobs, so it records
--- nothing.
+-- a week. Returns how many minutes remain to be recorded.
+-- This has to happen before the purge deletes the jobs. A tenant-bound login sees only some jobs, so for such a login
+-- the function does nothing.
 --
 -- A call records a bounded period, and later calls the rest. Otherwise every call could exceed a statement_timeout, and
 -- so stop all maintenance. Readers take a minute in aa_job_minute as complete, so the parts of a minute that needs
@@ -103,7 +105,7 @@ begin
 end
 $$;
 
--- The statistics need no job that ended before this time.
+-- Returns the time up to which statistics are recorded. They need no job that ended before it.
 create or replace function mdm._statistics_recorded_until()
 returns timestamptz
 language plpgsql

@@ -1,8 +1,8 @@
 -- Retention of jobs: which must stay, and the purge.
 
--- Returns whether p_key_no is the newest generation of this key, and an older one may still run.
--- Returns true for the newest job of an idempotency key if an older one may still run: that one or its workflow is
--- unfinished, or could be replayed. The generations in between are not needed, and one dead job must not keep them all.
+-- Returns whether p_key_no is the newest generation of an idempotency key, and an older job with that key may still
+-- run, because the job or its workflow is unfinished or could be replayed.
+-- The generations in between are not needed, and one dead job must not keep them all.
 create or replace function mdm._supersedes_open_job(
   p_tenant_id uuid,
   p_job_kind text,
@@ -39,9 +39,9 @@ begin
 end
 $$;
 
--- Returns whether a done job links its idempotency key with a workflow that is not done.
--- The workflow has continued under another kind or key, so this job is all that links its key with the workflow. Once a
--- newer job has taken the key, that link keeps the workflow from being replayed.
+-- Returns whether a done job is all that links its idempotency key with a workflow that is not done, because the
+-- workflow has continued under another kind or key.
+-- Once a newer job has taken the key, that link keeps the workflow from being replayed.
 create or replace function mdm._keeps_workflow_key(p_job mdm.aa_job)
 returns boolean
 language plpgsql
@@ -65,12 +65,13 @@ begin
 end
 $$;
 
--- Deletes up to p_limit jobs that ended before p_ended_before, and whose retention has ended since p_since. Returns the
--- count.
--- Deletes finished jobs that are past their kind's retention, oldest first within each kind. A NULL or negative
--- retention keeps them forever. A dead or stopped job leaves a snapshot in the audit log, as when it is discarded. The
--- newest job of an idempotency key stays as long as an older one could still run, since it is the only evidence that
--- the older one is superseded. A dead job that blocks its lock key stays, or the key would go on without anybody's
+-- Deletes up to p_limit jobs that ended before p_ended_before, and whose kind's retention has ended since p_since.
+-- Returns the count.
+-- Within each kind and status, the oldest jobs go first. A NULL or negative retention keeps them forever. A dead or
+-- stopped job leaves a snapshot in the audit log, as when it is discarded.
+--
+-- The newest job of an idempotency key stays as long as an older one could still run, since it is the only evidence
+-- that the older one is superseded. A dead job that blocks its lock key stays, or the key would go on without anybody's
 -- decision. So does one that needs a repair while a workflow waits for it.
 create or replace function mdm._purge_jobs(p_limit int, p_since timestamptz, p_ended_before timestamptz)
 returns int

@@ -14,8 +14,8 @@ begin
 end
 $$;
 
--- Validates a filter of search_jobs. Raises MJ005 if it is invalid.
--- Rejects a malformed search before it starts, so that a typo is not mistaken for "no such job".
+-- Validates and returns a filter of search_jobs. Raises MJ005 if it is invalid, so that a typo is not mistaken for "no
+-- such job".
 create or replace function mdm._parse_search(p_filter jsonb)
 returns jsonb
 language plpgsql
@@ -87,7 +87,7 @@ begin
 end
 $$;
 
--- As _payload_has_field, for the arguments in the payload of a Celery or Django task.
+-- Tests the arguments in the payload of a Celery or Django task, as _payload_has_field tests a payload.
 create or replace function mdm._task_has_argument(p_payload jsonb, p_path text[], p_value text, p_redact text[])
 returns boolean
 language sql
@@ -151,7 +151,8 @@ begin
 end
 $$;
 
--- Like _page_job_ids, for a tenant's jobs in a final status or in any. Returns NULL if it has too many.
+-- Returns a page of IDs like _page_job_ids, for a tenant's jobs in a final status or in any. Returns NULL if the tenant
+-- has too many jobs to sort.
 -- A scan would pass everybody's jobs to find those of a small tenant. The indexes by tenant have another order than the
 -- lists, so they serve only while there are few jobs to sort.
 create or replace function mdm._candidates_of_tenant(
@@ -197,7 +198,7 @@ end
 $$;
 
 -- Returns the IDs of up to p_rows jobs after the key p_before that could match a search, in result order.
--- The next jobs for the scan to examine. An idempotency key, a batch, a parent or a tenant leads straight to its jobs.
+-- An idempotency key, a batch, a parent or a tenant leads straight to its jobs.
 create or replace function mdm._search_candidates(p_filter jsonb, p_before jsonb, p_rows int)
 returns bigint[]
 language plpgsql

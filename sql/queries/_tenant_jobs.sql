@@ -52,9 +52,10 @@ begin
 end
 $$;
 
--- Like _newest_jobs_of_tenant, but finds done jobs only among the 100,000 jobs before p_before.
--- An index of these would slow down every plain job, so the next jobs by ID are searched first. Beyond those, the
--- indexes of each status find all but the done jobs, which are too many to sort.
+-- Returns the highest IDs below p_before of the jobs without a tenant, like _newest_jobs_of_tenant. It finds done jobs
+-- only among the 100,000 jobs before p_before.
+-- An index of the jobs without a tenant would slow down every plain job, so the next jobs by ID are searched first.
+-- Beyond those, the indexes of each status find all but the done jobs, which are too many to sort.
 create or replace function mdm._newest_jobs_without_tenant(
   p_kinds text[],
   p_states mdm.job_status[],

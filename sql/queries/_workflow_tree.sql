@@ -75,10 +75,10 @@ begin
 end
 $$;
 
--- Returns the rows of job_workflow, unordered.
--- Returns a limited part of a workflow's tree: first the job itself, then its ancestors, and then the other jobs level
--- by level. Within a job, the latest waits come first. path has the wait number and place of each step down from the
--- root, and so sorts the rows into a tree.
+-- Returns the unsorted rows of job_workflow, which are a limited part of a workflow's tree.
+-- It visits the job itself first, then its ancestors, and then the other jobs level by level. Within a job, the latest
+-- waits come first. path has the wait number and place of each step down from the root, and so sorts the rows into a
+-- tree.
 create or replace function mdm._workflow_rows(p_job_id bigint)
 returns table (
   path int[],

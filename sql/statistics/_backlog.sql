@@ -1,7 +1,7 @@
 -- Measures a kind's backlog: the throughput against which it counts, and the waiting jobs that may join it.
 
--- Returns done jobs per second since p_since, or over the latest 1,000 if there are more.
--- Recent throughput of a kind. A busy kind is measured over its latest jobs only, which bounds the cost.
+-- Returns a kind's done jobs per second since p_since.
+-- A busy kind is measured over its latest 1,000 jobs only, which bounds the cost.
 create or replace function mdm._completion_rate(p_job_kind text, p_since timestamptz)
 returns double precision
 language plpgsql
@@ -56,7 +56,7 @@ begin
 end
 $$;
 
--- Returns by how many jobs per second a backlog has been shrinking since p_since, NULL without steady arrivals, and
+-- Returns by how many jobs per second a backlog has been shrinking since p_since (NULL without steady arrivals), and
 -- whether it keeps growing.
 -- Arrivals are counted in each third of a period, and the quietest third counts: one large batch is no trend. The
 -- period is shortened so that a busy kind costs no more than others.
@@ -114,7 +114,7 @@ begin
 end
 $$;
 
--- Up to 10,000 waiting jobs whose wait may be over, and that resolve_waits has yet to check.
+-- Returns up to 10,000 waiting jobs whose wait may be over, and that resolve_waits has yet to check.
 -- Follows the events as _take_events does, without taking them. They last only a moment while any runner is active.
 create or replace function mdm._resumable_jobs()
 returns table (id bigint, job_kind text)

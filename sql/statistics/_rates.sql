@@ -1,6 +1,6 @@
 -- Rates as operators see them.
 
--- The buckets from which a job would need a token if they had a rate, each with its kind or shared limit.
+-- Returns the buckets from which a job would need a token if they had a rate, each with its kind or shared limit.
 create or replace function mdm._possible_buckets_of(p_job mdm.aa_job)
 returns table (of_limit mdm._limit, scope text, owner text)
 language plpgsql
@@ -64,7 +64,7 @@ begin
 end
 $$;
 
--- Like _seconds_at_rate, for the tenants' buckets in one limit.
+-- Returns the same as _seconds_at_rate, but only for the tenants' buckets in one limit.
 -- The slowest tenant decides, so the due jobs are divided by tenant, from a sample of the table's pages.
 create or replace function mdm._seconds_at_tenant_rates(
   p_limit mdm._limit,
@@ -113,8 +113,9 @@ begin
 end
 $$;
 
--- Like _seconds_at_rate, for the buckets of the lock keys in one limit.
--- Likewise for the slowest lock key. All keys have the same rate, so only their jobs and cool-downs differ.
+-- Returns the same as _seconds_at_rate, but only for the buckets of the lock keys in one limit.
+-- The slowest lock key decides, so the due jobs are divided by key, from a sample of the table's pages. All keys have
+-- the same rate, so only their jobs and cool-downs differ.
 create or replace function mdm._seconds_at_key_rates(
   p_limit mdm._limit,
   p_job_kind text,

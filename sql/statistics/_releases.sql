@@ -1,6 +1,6 @@
 -- Finds the jobs that keep returning to the queue without using an attempt.
 
--- The pending jobs of a kind that were released more than ten times, from a sample.
+-- Returns the pending jobs of a kind that were released more than ten times, from a sample.
 -- No index covers releases, so this checks only the start of the backlog, and the throttled jobs that are delayed.
 create or replace function mdm._often_released_jobs(p_job_kind text)
 returns table (id bigint, releases int, last_error text)

@@ -1,7 +1,7 @@
 -- Per-minute statistics. They are computed afterwards from the retention indexes, so completing a job writes nothing
 -- extra.
 
--- The completions, deaths and failed attempts between two times, in no order.
+-- Returns the completions, deaths and failed attempts between two times, in no order.
 -- Inlined, so that a caller's LIMIT ends the scan early.
 create or replace function mdm._counted_events(p_from timestamptz, p_to timestamptz)
 returns table (job_kind text, at timestamptz, done int, dead int, errors int, wait float8, run float8)
@@ -60,7 +60,7 @@ begin
 end
 $$;
 
--- The earliest time in _counted_events from p_from on, with one probe for each kind and outcome.
+-- Returns the earliest time in _counted_events from p_from on, with one probe for each kind and outcome.
 create or replace function mdm._first_counted_event(p_from timestamptz)
 returns timestamptz
 language plpgsql

@@ -1,7 +1,7 @@
 -- What the labels in ddm_entity_type_attribute.data_type mean. A platform's column may be an enum, so cast it to text.
 
 -- Returns how values of a data type are read: text, number, integer, boolean, date, timestamp, json or unknown.
--- The one map of labels. Imports, the file reader and sortable indexes all follow it.
+-- This is the only map of data type labels. Imports, the file reader and sortable indexes all follow it.
 create or replace function mdm._conversion_of(p_data_type text)
 returns text
 language sql

@@ -1,8 +1,7 @@
 -- Validating input in the built-in kinds.
 
--- Raises p_sqlstate with a message, an optional detail and a hint.
--- Raises an error with one of the engine's SQLSTATEs and a hint. The kinds may not call the engine's private functions,
--- so they have their own.
+-- Raises an error with p_sqlstate, one of the engine's codes, and with a message, an optional detail and a hint.
+-- The kinds may not call the engine's private functions, so they have their own.
 create or replace function mdm._refuse(p_sqlstate text, p_message text, p_detail text, p_hint text)
 returns void
 language plpgsql
@@ -18,7 +17,7 @@ end
 $$;
 
 -- Raises MJ005 unless p_limit is between 1 and 10,000, or NULL for the caller's default.
--- The same range as in the engine. It bounds a call's memory, and the time for which it holds locks.
+-- The engine has the same range. It bounds a call's memory, and the time for which it holds locks.
 create or replace function mdm._check_row_limit(p_limit int)
 returns void
 language plpgsql

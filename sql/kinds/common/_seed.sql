@@ -1,7 +1,6 @@
 -- Inserts the built-in kinds and their retention settings, if missing.
--- Registers the built-in kinds. An email's body and unsubscribe URL are redacted in views and the audit log. Existing
--- rows keep the operators' settings; only their functions are updated. The engine calls this too, if the rows have been
--- lost.
+-- Existing rows keep the operators' settings; only their functions are updated. The engine calls this too, if the rows
+-- have been lost. An email's body and unsubscribe URL are redacted in views and the audit log.
 --
 -- Mails, webhooks and scans are fair kinds of one priority, so they take turns, and a backlog of one holds up neither
 -- the others nor another tenant. Imports and reindexes share a priority too, and take turns by giving way.

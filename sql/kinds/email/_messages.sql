@@ -1,8 +1,7 @@
 -- Validating an email, and recording its outcome for each recipient.
 
 -- Raises MJ005 for an email that could never be sent.
--- Rejects at enqueue an email that could never be sent. The handler checks again, because a job can be enqueued without
--- send_email.
+-- This check runs at enqueue. The handler checks again, because a job can be enqueued without send_email.
 create or replace function mdm._check_email(p_to text[], p_subject text, p_text text, p_html text, p_reply_to text)
 returns void
 language plpgsql

@@ -41,8 +41,8 @@ as $$
   limit p_limit;
 $$;
 
--- A key in lower case and Unicode NFC, without white space and final zeros.
--- Equal for all keys that mdm._match_spellings could take for one, and for a few others.
+-- Returns a key in lower case and Unicode NFC, without white space and final zeros.
+-- The result is equal for all keys that mdm._match_spellings could take for the same key, and for a few others.
 --
 -- The planner inlines this function, and so finds the index in setup/indexes.sql, which repeats its body. An index that
 -- called it would need privileges for the platform's writers, tie its dumps to us, and block uninstalling. Do not
@@ -57,7 +57,7 @@ as $$
     E'[\\s\\u0085\\u00a0\\u1680\\u2000-\\u200b\\u2028\\u2029\\u202f\\u205f\\u2060\\u3000\\ufeff]', '', 'g'), '.0');
 $$;
 
--- Whether ddm_entity has the optional index on mdm._key_stem.
+-- Returns whether ddm_entity has the optional index on mdm._key_stem.
 create or replace function mdm._has_stem_index()
 returns boolean
 language sql

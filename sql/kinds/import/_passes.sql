@@ -58,7 +58,7 @@ begin
 end
 $$;
 
--- Whether the caller of a security definer function may read a table or view.
+-- Returns whether the caller of a security definer function may read a table or view.
 -- Upload endpoints have individual grants, which cannot name functions that were added later. So those functions are
 -- open to mdm_producer, and ask here whether the caller may see imports. Inside them, current_user is the owner.
 create or replace function mdm._caller_may_read(p_table regclass)
@@ -100,7 +100,7 @@ $$;
 
 -- Starts a pass: matches attribute names, keys and references. Returns the number of rejected rows. Errors: MJ005 a
 -- value of an unknown data type.
--- The work that needs the whole import. It runs once, before the first chunk.
+-- This is the work that needs the whole import. It runs once, before the first chunk.
 create or replace function mdm._start_import(p_import mdm.aa_import)
 returns int
 language plpgsql

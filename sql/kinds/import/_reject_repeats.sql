@@ -18,10 +18,9 @@ as $$
     end);
 $$;
 
--- Of the rows that share a key, rejects all but the last valid one.
--- Of several rows for one entity the last valid one counts, so they are checked before the others. A row can still
--- fail later, through a trigger or a row that it refers to. mdm.export_import_rejects then offers the other
--- rows for its entity again.
+-- Rejects all but the last valid one of the rows that share a key.
+-- These rows are therefore checked before the import's others. The valid one can still fail later, through a trigger or
+-- a row that it refers to. mdm.export_import_rejects then offers the other rows for its entity again.
 create or replace function mdm._reject_repeats(p_import mdm.aa_import, p_repeated int[], p_last int[])
 returns void
 language sql

@@ -1,5 +1,5 @@
 -- Raises MJ005 if a pending row has a value of a data type that we or its file reader do not know.
--- Stops an import that could only reject or misread a whole column. A column of blanks does no harm.
+-- The import could only reject or misread that whole column. A column of blanks does no harm.
 create or replace function mdm._require_known_types(p_import mdm.aa_import)
 returns void
 language plpgsql

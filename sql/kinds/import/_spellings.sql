@@ -1,6 +1,6 @@
 -- The rule by which a staged key names an entity.
 
--- The key under which a staged row is stored.
+-- Returns the key under which a staged row is stored.
 -- A row that is matched to an entity has its exact key. An earlier release may have staged others untrimmed.
 create or replace function mdm._staged_key(p_entity_key text, p_entity_id uuid)
 returns text
@@ -11,7 +11,7 @@ as $$
   select case when p_entity_id is null then btrim(p_entity_key) else p_entity_key end;
 $$;
 
--- The keys in a reference or in a list of references.
+-- Returns the keys in a reference or in a list of references.
 create or replace function mdm._referenced_keys(p_value jsonb)
 returns setof text
 language sql
@@ -23,7 +23,7 @@ as $$
   where jsonb_typeof(e.value) in ('string', 'number', 'boolean');
 $$;
 
--- Whether a number format adds zeros in the file's key column, or in that of p_attribute_key.
+-- Returns whether a number format adds zeros in the file's key column, or in that of p_attribute_key.
 -- A number format can show 250 as 250.00, and releases have stored such a key in either way.
 create or replace function mdm._is_padded(p_import_id uuid, p_attribute_key text)
 returns boolean
@@ -42,7 +42,7 @@ as $$
       end);
 $$;
 
--- A key without the zeros that a format may have added.
+-- Returns a key without the zeros that a format may have added.
 create or replace function mdm._comparable_key(p_key text, p_is_padded boolean)
 returns text
 language sql

@@ -20,7 +20,7 @@ as $$
   end;
 $$;
 
--- Whether a value is what the file reader stages for a cell such as #N/A.
+-- Returns whether a value is what the file reader stages for a cell such as #N/A.
 create or replace function mdm._is_error_cell(p_value jsonb)
 returns boolean
 language sql
@@ -80,8 +80,8 @@ begin
 end
 $$;
 
--- Whether a text is an ISO 8601 date or timestamp, as p_data_type says.
--- Accepts ISO 8601 only, so that no session setting decides what a text means.
+-- Returns whether a text is an ISO 8601 date or timestamp, as p_data_type says.
+-- No other format is accepted, so that no session setting decides what a text means.
 create or replace function mdm._is_moment(p_text text, p_data_type text)
 returns boolean
 language plpgsql

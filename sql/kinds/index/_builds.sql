@@ -71,10 +71,9 @@ $$;
 
 -- Returns the next statements that make an index match p_definition (NULL: drop it). Errors: MJ004 a manually created
 -- index has the name, 55P03 manual build in progress.
--- Compares the existing index with the desired one. It counts only if it is valid and has the same definition;
--- otherwise ours is dropped first. Ours carry a comment, so that a valid index made by hand is never dropped. The
--- caller holds mdm.lock_index_builds, so an invalid index is left over from a failed build, and not one of ours in
--- progress.
+-- An existing index counts only if it is valid and has the same definition; otherwise it is dropped first, if it is
+-- ours. Ours carry a comment, so that a valid index made by hand is never dropped. The caller holds
+-- mdm.lock_index_builds, so an invalid index is left over from a failed build, and not one of ours in progress.
 create or replace function mdm._index_ddl(p_index_name text, p_definition text, p_is_building boolean)
 returns table (statement text, is_build boolean)
 language plpgsql
@@ -126,8 +125,8 @@ begin
 end
 $$;
 
--- Sets index_status and index_error of an attribute, or gin_index_status of a type, where they differ.
--- Does nothing if the attribute or type is deleted, or already has this status.
+-- Sets index_status and index_error of an attribute, or gin_index_status of a type.
+-- Does nothing if the attribute or type is deleted, or already has these values.
 create or replace function mdm._set_index_status(
   p_job_kind text,
   p_entity_type_id uuid,

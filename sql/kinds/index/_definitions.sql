@@ -28,8 +28,8 @@ as $$
     end;
 $$;
 
--- Quotes a string for an index definition. Assumes that standard_conforming_strings is on.
--- Quotes a string as pg_get_indexdef does, never as E'...', so that definitions can be compared as text.
+-- Quotes a string for an index definition as pg_get_indexdef does, never as E'...', so that definitions can be compared
+-- as text. Assumes that standard_conforming_strings is on.
 create or replace function mdm._index_literal(p_text text)
 returns text
 language sql

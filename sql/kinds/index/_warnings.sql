@@ -49,7 +49,7 @@ as $$
 $$;
 
 -- Warns about the leftover indexes of attributes, and about more indexes than the lock table can take.
--- mdm.job_warnings finds these two functions by their names.
+-- mdm.job_warnings finds this function and _gin_backfill_warnings by their names.
 create or replace function mdm._index_sync_warnings()
 returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
 language sql

@@ -67,8 +67,7 @@ end
 $$;
 
 -- Sets dispatched_at on those events whose deliveries have all completed.
--- An event is dispatched when its last delivery completes. The events are locked first, because two sessions may
--- complete the last two deliveries at once.
+-- The events are locked first, because two sessions may complete the last two deliveries of an event at once.
 create or replace function mdm._mark_events_dispatched(p_event_ids bigint[])
 returns void
 language plpgsql

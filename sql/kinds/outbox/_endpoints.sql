@@ -40,8 +40,8 @@ begin
 end
 $$;
 
--- Pauses, resumes or disables endpoints according to the results of their posts.
--- Pauses endpoints that are silent or overloaded, resumes those that answer, and disables those that are gone.
+-- Updates endpoints according to the results of their posts: pauses those that are silent or overloaded, resumes those
+-- that answer, and disables those that are gone.
 create or replace function mdm._update_endpoints(p_endpoint_ids uuid[], p_results jsonb)
 returns void
 language plpgsql

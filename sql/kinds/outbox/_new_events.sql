@@ -62,10 +62,10 @@ begin
 end
 $$;
 
--- Creates about 10,000 deliveries at most for these locked events. Returns how many events it has planned, and the
--- subscribers that the login may see.
--- Creates a delivery for each endpoint that subscribes to an event, even while a 410 has disabled it. A tenant may have
--- hundreds of endpoints, so the events take turns by tenant until the batch is full.
+-- Creates a delivery of these locked events for each endpoint that subscribes to them, even while a 410 has disabled
+-- it. Returns how many events it has planned, and the subscribers that the login may see.
+-- A tenant may have hundreds of endpoints, so the events take turns by tenant until the batch has about 10,000
+-- deliveries.
 create or replace function mdm._insert_deliveries(
   p_event_ids bigint[],
   out o_events int,

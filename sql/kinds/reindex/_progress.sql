@@ -21,8 +21,8 @@ as $$
   ) w;
 $$;
 
--- Returns the ID of the entity type in a reindex payload, or NULL for all types. Errors: MJ005 invalid payload.
--- Validates the payload of a reindex.
+-- Validates the payload of a reindex, and returns the ID of its entity type, or NULL for all types. Errors: MJ005
+-- invalid payload.
 create or replace function mdm._reindex_type(p_payload jsonb)
 returns uuid
 language plpgsql

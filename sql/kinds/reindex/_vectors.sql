@@ -52,8 +52,7 @@ $$;
 
 -- Locks ddm_entity rows. Returns those before the first that another transaction holds (blocked_at), and their types.
 -- Deleted rows are omitted.
--- Never waits for a lock, so a reindex can neither deadlock nor hold up writers while it waits. The chunk ends before
--- the first row that another transaction has locked.
+-- Never waits for a lock, so a reindex can neither deadlock nor hold up writers while it waits.
 --
 -- A plan made for a small table may look for an id in any index that has that column. Only the primary key can also
 -- give the order.

@@ -1,6 +1,6 @@
 -- Returns the attachment and tenant of a claimed virus_scan, and whether this is its last attempt. Errors: MJ001 lease
 -- lost, MJ005 invalid payload.
--- The first step of every function that a virus_scan handler calls: checks the lease and the payload.
+-- Every function that a virus_scan handler calls begins with this one, which checks the lease and the payload.
 create or replace function mdm._scan_job(
   p_job_id bigint,
   p_lease_no bigint,
