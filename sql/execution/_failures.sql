@@ -1,17 +1,16 @@
 -- Decides what becomes of a job whose run has failed: a retry, the dead letter queue, or being superseded by a newer
 -- job. fail_job and fail_jobs lock the jobs, and then call _fail_locked.
 
--- Retries, dead-letters or supersedes locked running jobs. The ids are ascending, and the other arrays have one element
--- for each.
--- Records the errors, and then gives each job the first outcome that applies:
+-- Records the errors of locked running jobs that have failed, and gives each job the first outcome that applies:
 --   - It is marked done, if a newer job with its idempotency key supersedes it.
 --   - It is released without using an attempt, if a failover interrupted the run, the error is retryable, and the job
 --     has been recovered fewer than five times.
 --   - It moves to the dead letter queue, if the error is not retryable or it has no attempts left.
 --   - It is retried after the requested delay, or else after its backoff.
 --
--- The ids must be sorted, because width_bucket finds each job's position in the argument arrays by binary search. A
--- join with the arrays could instead reuse a plan that was cached for a much smaller table.
+-- The other arrays have one element for each id. The ids must be ascending, because width_bucket finds each job's
+-- position in those arrays by binary search. A join with the arrays could instead reuse a plan that was cached for a
+-- much smaller table.
 create or replace function mdm._fail_locked(
   p_job_ids bigint[],
   p_errors text[],

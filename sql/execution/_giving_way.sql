@@ -9,7 +9,7 @@
 -- Rejected: refunding the job's token when it gives way. Another job could take that token, and then more jobs would
 -- begin than the rate allows.
 
--- The rates from which a claim takes a token for this job.
+-- Returns the rates from which a claim takes a token for this job.
 create or replace function mdm._rates_of_job(p_job_id bigint)
 returns table (job_kinds text[], scope text, per_second double precision)
 language sql
@@ -22,8 +22,8 @@ as $$
   where r.o_per_second is not null;
 $$;
 
--- Whether any rate of a job allows less than one job in ten seconds, so that the job could not resume soon after giving
--- way.
+-- Returns whether any rate of a job allows less than one job in ten seconds, so that the job could not resume soon
+-- after giving way.
 create or replace function mdm._has_slow_rate(p_job_id bigint)
 returns boolean
 language plpgsql
@@ -37,8 +37,8 @@ begin
 end
 $$;
 
--- The concurrency limits that cover this job and allow only one running job, either for all tenants together (scope
--- kind) or for its tenant (scope tenant).
+-- Returns the concurrency limits that cover this job and allow only one running job, either for all tenants together
+-- (scope kind) or for its tenant (scope tenant).
 -- The planner inlines this function.
 create or replace function mdm._limits_of_one(p_job mdm.aa_job)
 returns table (job_kinds text[], scope text)
@@ -53,9 +53,9 @@ as $$
   where s.max_running = 1;
 $$;
 
--- The earliest due time of the jobs of p_job_kind that could take the slot of p_job: those with its priority that are
--- due, or parked (taken out of the queue until a lock key or limit is free). If p_scope is tenant, only jobs of the
--- same tenant count. NULL = there is none.
+-- Returns the earliest due time of the jobs of p_job_kind that could take the slot of p_job, or NULL if there are none.
+-- Those are the jobs with the same priority that are due, or parked (taken out of the queue until a lock key or limit
+-- is free). If p_scope is tenant, only jobs of the same tenant count.
 create or replace function mdm._first_follower_at(p_job mdm.aa_job, p_job_kind text, p_scope text)
 returns timestamptz
 language plpgsql
@@ -88,8 +88,8 @@ begin
 end
 $$;
 
--- Whether a running job that gave way could resume soon under its rates, and would stay first in line for any
--- concurrency limit of one.
+-- Returns whether a running job may give way: it could resume soon under its rates, and would stay first in line for
+-- any concurrency limit of one.
 -- Under a concurrency limit of one, the next job must not begin while this job is half done. Giving this job an earlier
 -- due time ensures that only if the slot always goes to the job that is due first. In the cases below it may not, so
 -- the job keeps its worker.

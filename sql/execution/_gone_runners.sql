@@ -144,8 +144,8 @@ begin
 end
 $$;
 
--- Like _recover_locked, but releases the jobs of p_stopped_runners without using an attempt, as those runners would
--- have done themselves.
+-- Recovers locked jobs as _recover_locked does, but releases the jobs of p_stopped_runners without using an attempt, as
+-- those runners would have done themselves. Returns the outcome of each job.
 create or replace function mdm._recover_or_release(p_job_ids bigint[], p_together bigint[], p_stopped_runners text[])
 returns table (job_id bigint, outcome text)
 language plpgsql

@@ -1,7 +1,7 @@
 -- Checks a worker's lease on a job, and locks the job for that worker. A lease is the right to end one attempt. Each
 -- claim gives the job a new lease_no, which the worker passes to every later call.
 
--- The first key of the advisory lock that marks a purge.
+-- Returns the first key of the advisory lock that marks the purge of a tenant.
 -- A transaction that has purged a tenant holds this advisory lock in shared mode. From the lock, _raise_lease_lost can
 -- tell that a job has deleted itself by purging its own tenant. A session setting could not carry that fact, because a
 -- worker resets the settings before it completes a job. Any login can take the lock, but that does no harm, because it
@@ -15,9 +15,9 @@ as $$
   select 1835298160;  -- mdmp in ASCII
 $$;
 
--- Raises MJ001, with the detail gone, recovered, claimed again, stopped, already ended by this lease or purged by this
--- transaction.
--- The detail of the error says what happened to the lease.
+-- Raises MJ001 for a lost lease.
+-- The detail of the error says what happened: "gone", "recovered", "claimed again", "stopped", "already ended by this
+-- lease" or "purged by this transaction".
 create or replace function mdm._raise_lease_lost(p_job_id bigint, p_lease_no bigint)
 returns void
 language plpgsql
@@ -44,10 +44,10 @@ begin
 end
 $$;
 
--- Raises MJ001 unless the job is running under this lease. Unlike check_lease it takes no lock.
--- Checks the lease without a lock, for calls that only read. The handler may keep their transaction open for a long
--- time, and a lock would block a cancellation until it ends. The call that finally commits the handler's work checks
--- the lease again, under a lock.
+-- Raises MJ001 unless the job is running under this lease. Unlike check_lease, it takes no lock.
+-- It is for calls that only read. The handler may keep their transaction open for a long time, and a lock would block a
+-- cancellation until that transaction ends. The call that finally commits the handler's work checks the lease again,
+-- under a lock.
 create or replace function mdm._require_lease(p_job_id bigint, p_lease_no bigint)
 returns void
 language plpgsql
@@ -63,11 +63,11 @@ begin
 end
 $$;
 
--- Locks and returns a job. Raises MJ001 unless it is running under this lease.
--- Locks a job in order to end its run. The status is checked after the query. As a condition, it would let the planner
--- scan the index of running jobs, which is full of entries for outdated row versions. lease_no is in no index, so it
--- can be a condition. A lost lease never becomes valid again, so a worker that has lost the job matches no row and
--- takes no lock. It therefore cannot wait for, or deadlock with, a producer that is updating the job.
+-- Locks and returns a job in order to end its run. Raises MJ001 unless the job is running under this lease.
+-- The status is checked after the query. As a condition, it would let the planner scan the index of running jobs, which
+-- is full of entries for outdated row versions. lease_no is in no index, so it can be a condition. A lost lease never
+-- becomes valid again, so a worker that has lost the job matches no row and takes no lock. That worker therefore cannot
+-- wait for, or deadlock with, a producer that is updating the job.
 create or replace function mdm._lock_leased(p_job_id bigint, p_lease_no bigint)
 returns mdm.aa_job
 language plpgsql
@@ -88,11 +88,10 @@ begin
 end
 $$;
 
--- Locks the jobs that are running under the given leases, and returns their ids and delays in id order.
--- Locks, in id order, the jobs that are running under the given leases, and skips the others. It checks the leases
--- before it locks, so a worker that has lost a job takes no lock on it. That worker therefore cannot wait for, or
--- deadlock with, enqueue_jobs, which locks in the order of idempotency keys. Nested loops are off because they take
--- quadratic time on the arrays.
+-- Locks the jobs that are running under the given leases, and returns their ids and delays. Skips the other jobs.
+-- The jobs are locked and returned in id order. The leases are checked first, so a worker that has lost a job takes no
+-- lock on it. That worker therefore cannot wait for, or deadlock with, enqueue_jobs, which locks in the order of
+-- idempotency keys. Nested loops are off because they take quadratic time on the arrays.
 create or replace function mdm._lock_leased_many(
   p_job_ids bigint[],
   p_lease_nos bigint[],

@@ -9,7 +9,7 @@
 -- Rejected: calling yield_job and claim_job, and looking whether the long job comes back. While its handler has a chunk
 -- open, a claim skips that job as locked, so any other job would seem to go first.
 
--- The lanes of these kinds and tenants (NULL = all) for a trial that ends at p_last_priority.
+-- Returns the lanes of these kinds and tenants (NULL = all) for a trial that ends at p_last_priority.
 -- Leaves out the kinds that have no free slot or token. The trial would find that out too, but only after locking their
 -- limits, which the claims of other workers would then have to skip.
 create or replace function mdm._lanes_to_try(p_kinds text[], p_tenant_ids uuid[], p_last_priority int)
@@ -30,7 +30,7 @@ begin
 end
 $$;
 
--- Parks those of the due jobs that are still blocked, as a claim for these kinds would.
+-- Parks those of the jobs p_ids that are still due and blocked, as a claim for these kinds would.
 -- p_ids must include the jobs that the trial has admitted, because the others may be blocked only by those.
 create or replace function mdm._park_blocked_jobs(p_ids bigint[], p_kinds text[])
 returns void
@@ -53,11 +53,13 @@ begin
 end
 $$;
 
--- The next two jobs up to a priority that a claim for these kinds and tenants (NULL = all) would start. If p_yielding
--- is not NULL, that running job is taken to give way first, and the result is NULL if it is locked or lost. Parks
--- blocked jobs, and cancels expired ones.
--- Asks for two jobs, because in a fair kind the first may belong to the long job's own tenant, and would then hide the
--- other tenants.
+-- Returns the next two jobs, up to p_last_priority, that a claim for these kinds and tenants (NULL = all) would start.
+-- Also parks blocked jobs, and cancels expired ones.
+-- If p_yielding is not NULL, that running job gives way at the start of the trial. The result is NULL if that job is
+-- locked, or its lease is lost.
+--
+-- The trial asks for two jobs, because in a fair kind the first may belong to the long job's own tenant, and would then
+-- hide the other tenants.
 create or replace function mdm._try_claim(
   p_kinds text[],
   p_tenant_ids uuid[],
@@ -129,8 +131,8 @@ begin
 end
 $$;
 
--- Whether a job's kind is paused, or the job lacks a token in any of these scopes (kind, tenant).
--- No free slot or lock key would let such a job start. Unlike a trial, this finds that out without writing.
+-- Returns whether a job's kind is paused, or the job lacks a token in any of these scopes (kind, tenant).
+-- No free slot or lock key would let such a job start. Unlike a trial, this check writes nothing.
 create or replace function mdm._is_paused_or_throttled(p_job_id bigint, p_scopes text[])
 returns boolean
 language plpgsql
@@ -149,8 +151,8 @@ begin
 end
 $$;
 
--- The first jobs that may be waiting for the lock key or slots of a running job. p_only_ready leaves out those that are
--- paused or throttled.
+-- Returns the first jobs that may be waiting for the lock key or slots of a running job. p_only_ready leaves out those
+-- that are paused or throttled.
 -- A trial in which a job gives way is expensive, and can only find more if one of these jobs would go before it. The
 -- last job that is read from a queue stands for those behind it, so it is left out only for a reason that they share.
 create or replace function mdm._jobs_held_up_by(p_job mdm.aa_job, p_tenant_ids uuid[], p_only_ready boolean)
@@ -189,8 +191,8 @@ begin
 end
 $$;
 
--- Whether any of the jobs p_ids that have one of these kinds would go before the running job p_job in the order of
--- claims, if p_job gave way.
+-- Returns whether any of the jobs p_ids would go before the running job p_job in claim order, if p_job gave way. Only
+-- jobs of the kinds p_kinds count.
 create or replace function mdm._would_be_overtaken(p_job mdm.aa_job, p_ids bigint[], p_kinds text[])
 returns boolean
 language plpgsql

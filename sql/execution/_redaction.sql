@@ -1,9 +1,9 @@
 -- Keeps secrets out of the errors that are stored with a job. The secrets are the values under the JSON keys that the
 -- job's kind lists in its setting redact.
 
--- Returns the strings and numbers under p_keys, at any depth, longest first.
--- Finds the values that _redact hides in a JSON document. The longest come first, because a shorter value may be part
--- of a longer one, and replacing it first would leave the rest of the longer one readable.
+-- Returns the values that _redact hides in a JSON document: the strings and numbers under p_keys, at any depth.
+-- The longest come first, because a shorter value may be part of a longer one, and replacing it first would leave the
+-- rest of the longer one readable.
 create or replace function mdm._redacted_values(p_value jsonb, p_keys text[])
 returns text[]
 language sql

@@ -1,8 +1,7 @@
 -- Releasing running jobs: returning them to the queue without using an attempt.
 
--- Returns p_delay limited to between 0 and p_max_delay, or NULL for NULL.
--- Limits a requested delay to the range from 0 to the kind's maximum. The CASE keeps NULL, which GREATEST would turn
--- into 0.
+-- Returns p_delay limited to the range from 0 to p_max_delay, or NULL if p_delay is NULL.
+-- The CASE keeps NULL, which GREATEST would turn into 0.
 create or replace function mdm._clamp_delay(p_delay interval, p_max_delay interval)
 returns interval
 language sql
@@ -16,11 +15,10 @@ as $$
   end;
 $$;
 
--- Releases locked running jobs. The ids are ascending, with one delay each; with a NULL delay the job keeps its
--- position in the queue. With p_is_unstarted, no handler ran under these leases, so the tokens that the jobs took from
--- rate limits are refunded.
--- Makes locked running jobs pending and refunds their attempt. A job that a newer job with the same idempotency key
--- supersedes is marked done instead.
+-- Releases locked running jobs: makes them pending, and refunds their attempt.
+-- A job that a newer job with the same idempotency key supersedes is marked done instead, unless it is only giving way.
+-- p_retry_afters has one delay for each job, and with a NULL delay the job keeps its position in the queue. With
+-- p_is_unstarted, no handler ran under these leases, so the tokens that the jobs took from rate limits are refunded.
 --
 -- The ids must be sorted, because width_bucket finds each job's position in p_retry_afters by binary search. A join
 -- with the arrays could instead reuse a plan that was cached for a much smaller table.
@@ -79,8 +77,8 @@ begin
 end
 $$;
 
--- Returns those of these running jobs that are isolated (run_alone) while their worker also has another isolated job;
--- NULL = none.
+-- Returns those of these running jobs that are isolated (run_alone) while their worker also has another isolated job,
+-- or NULL if there are none.
 create or replace function mdm._isolated_beside_another(p_job_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -145,7 +143,7 @@ $$;
 
 -- Releases the running jobs of a worker, except p_known_ids and locked ones, and returns their ids. Jobs that were
 -- claimed after p_unstarted_after are released as not having started.
--- The server may still be executing a claim of the worker, so this first waits for it.
+-- The server may still be executing a claim of the worker, so this function first waits for that claim.
 create or replace function mdm._release_unknown(p_worker_id text, p_known_ids bigint[], p_unstarted_after timestamptz)
 returns setof bigint
 language plpgsql

@@ -18,7 +18,7 @@
 -- the outage had lasted. And during the outage, the delays would leave gaps between the cool-downs, which would silence
 -- the warning that no job gets through.
 
--- Whether a cool-down covers those jobs of its kinds that have this tenant and lock key.
+-- Returns whether a cool-down covers those jobs of its kinds that have this tenant and lock key.
 -- The planner inlines this function.
 create or replace function mdm._is_in_scope(p_scope mdm.aa_job_cool_down, p_tenant_id uuid, p_lock_key text)
 returns boolean
@@ -30,7 +30,7 @@ as $$
     and (mdm._key_in_name(p_scope.limit_name) is null or mdm._key_in_name(p_scope.limit_name) = p_lock_key) is true;
 $$;
 
--- A text that changes when a job uses an attempt, waits, saves a step or reports more progress.
+-- Returns a text that changes when a job uses an attempt, waits, saves a step or reports more progress.
 -- Runners save the step "progress" again with every outcome, even if it has not changed. So this uses the value of that
 -- step, and not the time at which it was saved.
 create or replace function mdm._progress_of(p_job mdm.aa_job)
@@ -50,7 +50,8 @@ begin
 end
 $$;
 
--- Whether another job in the scope of a cool-down has been due since before p_since, and has not been tried.
+-- Returns whether p_job has overtaken another job in the scope of a cool-down: one that has been due since before
+-- p_since, and has not been tried.
 -- p_since is when p_job was last throttled. A job that is throttled gets a new due time. So if another job has been due
 -- since before p_since, it has not been tried since then, and p_job, which has run again, has overtaken it. Jobs that
 -- strict_order holds back do not count, because they could not start even if p_job were delayed.
@@ -115,7 +116,7 @@ begin
 end
 $$;
 
--- The time between two tokens of the slowest rate that covers a job, or NULL if none does.
+-- Returns the time between two tokens of the slowest rate that covers a job, or NULL if no rate does.
 create or replace function mdm._token_interval(p_job_id bigint)
 returns interval
 language plpgsql
@@ -246,7 +247,7 @@ begin
 end
 $$;
 
--- Releases a job that a provider has throttled, and starts a cool-down of its kind, tenant or key (p_scope). See
+-- Releases a job that a provider has throttled, and starts a cool-down of its kind, tenant or lock key (p_scope). See
 -- start_cool_down.
 -- The throttled job goes behind the jobs that are already due, unless it gets a delay of its own.
 create or replace function mdm._throttle_job(

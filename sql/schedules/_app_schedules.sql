@@ -12,7 +12,7 @@ as $$
   select jsonb_build_object('problem', jsonb_build_object('field', p_field, 'message', p_cause || ' ' || p_remedy));
 $$;
 
--- Returns a text such as 90 minutes or 1 day.
+-- Returns an interval in words, such as "90 minutes" or "1 day".
 create or replace function mdm._interval_in_words(p_interval interval)
 returns text
 language sql
@@ -29,8 +29,7 @@ $$;
 
 -- Returns p_options with defaults for timezone, min_interval, strict and the keys of p_own_defaults. Raises MJ005 for
 -- any other option, or an invalid value.
--- Fills in the defaults. The options come from the program and not from a customer, so a mistake in them raises an
--- error.
+-- The options come from the program and not from a customer, so a mistake in them raises an error.
 create or replace function mdm._schedule_options(p_options jsonb, p_own_defaults jsonb)
 returns jsonb
 language plpgsql
@@ -150,7 +149,7 @@ begin
 end
 $$;
 
--- Locks and returns a schedule from mdm.set_app_schedule, or NULL.
+-- Locks and returns a schedule that mdm.set_app_schedule has created. Returns NULL if there is no such schedule.
 create or replace function mdm._lock_app_schedule(p_name text, p_tenant_id uuid)
 returns mdm.aa_job_schedule
 language plpgsql

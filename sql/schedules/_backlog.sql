@@ -5,7 +5,7 @@
 -- Writes aa_job_schedule_backlog, and never waits for a row. A login that is bound to some tenants fires only their
 -- schedules. So each such set of tenants (a "binding") has its own backlog.
 
--- The backlogs that workers are busy with.
+-- Returns the backlogs that workers are busy with.
 -- A backlog that nobody has worked on for two minutes has turned into downtime. The limit is that long because pg_cron
 -- calls only once a minute. The planner inlines this function.
 create or replace function mdm._schedule_backlogs(p_now timestamptz)

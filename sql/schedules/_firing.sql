@@ -11,7 +11,8 @@
 -- Rejected: giving part of each call to the schedules that became due last. At 9:00, a schedule that runs every minute
 -- becomes due together with thousands of daily ones, so age alone cannot put it first.
 
--- False for an expression that begins with one minute and one hour, and for @daily, @weekly, @monthly and @yearly.
+-- Returns whether a schedule counts as frequent. All do, except those whose expression begins with one minute and one
+-- hour, or is @daily, @weekly, @monthly or @yearly.
 -- The planner inlines this function, so a condition that calls it matches the predicate of ix_aa_job_schedule_frequent.
 create or replace function mdm._is_frequent(p_cron text)
 returns boolean
@@ -22,7 +23,8 @@ as $$
   select p_cron !~ '^([0-9]+ +[0-9]+ |@(daily|weekly|monthly|yearly))';
 $$;
 
--- Locks and fires due schedules until its time is up. It gets less time once it has handled p_enough of them.
+-- Locks and fires due schedules until the call's time is up. The time limit is shorter once the call has handled
+-- p_enough schedules.
 create or replace function mdm._fire_due_schedules(
   p_since timestamptz,
   p_now timestamptz,

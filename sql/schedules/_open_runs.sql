@@ -47,8 +47,8 @@ begin
 end
 $$;
 
--- Waits for the lock on the schedule without overlap that a job belongs to, if there is one.
--- Call it before locking the job, because purge_tenant locks in that order.
+-- Locks the schedule without overlap that a job belongs to, if there is one. Waits if the schedule is locked.
+-- Call this function before locking the job, because purge_tenant locks in that order.
 create or replace function mdm._lock_schedule_of_run(p_job_id bigint)
 returns void
 language plpgsql
@@ -90,8 +90,9 @@ begin
 end
 $$;
 
--- Tells the schedule of a job that has just been replayed that this run is open again.
--- Of plain jobs that are replayed together, only the first is noted.
+-- Records in the schedule of a job that has just been replayed that the job's run is open again.
+-- If several plain jobs (which have neither waited nor continued) are replayed together, only the first is recorded.
+-- _open_run finds the others by their lock key.
 create or replace function mdm._note_replayed_run(p_job mdm.aa_job)
 returns void
 language plpgsql

@@ -61,8 +61,8 @@ begin
 end
 $$;
 
--- Returns the next run time. Raises MJ005 for an invalid expression, time zone or p_missed.
--- Validates the timing of a schedule, and raises its warnings.
+-- Validates the timing of a schedule, raises its warnings, and returns the next run time. Raises MJ005 for an invalid
+-- expression, time zone or p_missed.
 create or replace function mdm._check_schedule(p_cron text, p_timezone text, p_missed text)
 returns timestamptz
 language plpgsql
@@ -86,7 +86,8 @@ begin
 end
 $$;
 
--- Raises MJ005 for an invalid name of a schedule, and what enqueue_job would raise for its job.
+-- Validates the name and the job of a schedule. Raises MJ005 for an invalid name, and for an invalid job the error that
+-- enqueue_job would raise.
 create or replace function mdm._check_scheduled_job(p_name text, p_job_kind text, p_payload jsonb, p_tenant_id uuid)
 returns void
 language plpgsql
@@ -120,8 +121,9 @@ begin
 end
 $$;
 
--- Locks and returns a schedule, or NULL.
--- Waits if a runner is enqueueing the schedule's job. Two queries, because no index serves IS NOT DISTINCT FROM.
+-- Locks and returns a schedule. Returns NULL if it does not exist.
+-- Waits if a runner is enqueueing the schedule's job. There are two queries, because no index serves IS NOT DISTINCT
+-- FROM.
 create or replace function mdm._lock_schedule_if_exists(p_name text, p_tenant_id uuid)
 returns mdm.aa_job_schedule
 language plpgsql
@@ -166,10 +168,11 @@ begin
 end
 $$;
 
--- Validates and stores the settings of p_new, and returns the next run time. Errors: MJ005 invalid setting.
--- Stores the new settings of a locked schedule. If the expression changes, runs that are already due under the old
--- expression stay due, at their old times: every such run if the setting missed is "all", and otherwise the latest.
--- That run takes a later time if the new expression has one that has passed too.
+-- Validates the settings of p_new, stores them in the locked schedule p_old, and returns the next run time. Raises
+-- MJ005 for an invalid setting.
+-- If the expression changes, runs that are already due under the old expression stay due, at their old times: every
+-- such run if the setting missed is "all", and otherwise the latest. That run takes a later time if the new expression
+-- has one that has passed too.
 create or replace function mdm._change_schedule(p_old mdm.aa_job_schedule, p_new mdm.aa_job_schedule)
 returns timestamptz
 language plpgsql
@@ -207,10 +210,10 @@ begin
 end
 $$;
 
--- Creates or changes a schedule, audits that, and returns the stored row. Errors: MJ005 invalid setting.
--- Creates a schedule, or changes the columns that p_settings names. If p_settings has from_app, and the existing
--- schedule has the opposite value, the schedule is left unchanged. So applications (from_app true) and the declarations
--- of a deployment (false) never replace each other's schedules.
+-- Creates a schedule, or changes the columns that p_settings names. Audits the change, and returns the stored row.
+-- Raises MJ005 for an invalid setting.
+-- If p_settings has from_app, and the existing schedule has the opposite value, the schedule is left unchanged. So
+-- applications (from_app true) and the declarations of a deployment (false) never replace each other's schedules.
 create or replace function mdm._put_schedule(p_name text, p_tenant_id uuid, p_settings jsonb, p_actor_principal_id uuid)
 returns mdm.aa_job_schedule
 language plpgsql

@@ -1,8 +1,8 @@
 -- Computing run times from cron expressions and intervals.
 
--- Returns a valid cron list for a range whose end is below its start. It uses p_names, if given, instead of numbers.
--- Cron does not allow a range that wraps around the end of its field, such as 22-2 or fri-mon. For the hint of the
--- error, this builds a valid equivalent: two ranges, or a list of the values if the range has a step.
+-- Returns a valid cron list for a range that wraps around the end of its field, such as 22-2 or fri-mon.
+-- Cron does not allow such a range, so the hint of the error suggests this equivalent: two ranges, or a list of the
+-- values if the range has a step. The result uses p_names, if given, instead of numbers.
 create or replace function mdm._unwrap_range(
   p_from int, p_to int, p_step int, p_first int, p_last int, p_names text[])
 returns text
@@ -24,8 +24,9 @@ as $$
   from piece p;
 $$;
 
--- Returns the numbers that a cron field matches; -1 is the last day of the month. Raises MJ005 if invalid.
--- Expands one field of a cron expression. Each part is validated before it is expanded.
+-- Returns the numbers that one field of a cron expression matches; -1 is the last day of the month. Raises MJ005 if the
+-- field is invalid.
+-- Each part of the field is validated before it is expanded.
 create or replace function mdm._cron_field(p_field text, p_what text, p_first int, p_last int, p_names text[])
 returns int[]
 language plpgsql
@@ -107,7 +108,7 @@ begin
 end
 $$;
 
--- Returns the five fields of a macro, or else p_cron.
+-- Returns the cron expression that a macro such as @daily stands for, or p_cron unchanged if it is not a macro.
 create or replace function mdm._expand_macro(p_cron text)
 returns text
 language sql
@@ -170,7 +171,8 @@ as $$
       >= case when p_needs_both_days then 2 else 1 end;
 $$;
 
--- Returns the next match of a cron expression or macro. Raises MJ005 if it is invalid or never matches.
+-- Returns the first time after p_after that a cron expression or macro matches. Raises MJ005 if the expression is
+-- invalid or never matches.
 -- Walks the calendar day by day, and evaluates all times of a matching day at once.
 create or replace function mdm._next_cron_time(p_cron text, p_timezone text, p_after timestamptz)
 returns timestamptz
@@ -222,8 +224,8 @@ begin
 end
 $$;
 
--- Returns the interval of a schedule, or NULL for a cron expression. Raises MJ005 for an unusable one.
--- Tells an interval schedule from a cron expression.
+-- Returns the interval that p_cron names, such as 15m, or NULL for a cron expression. Raises MJ005 for an interval that
+-- a schedule cannot use.
 create or replace function mdm._schedule_interval(p_cron text)
 returns interval
 language plpgsql
@@ -246,9 +248,9 @@ end
 $$;
 
 -- Returns the shortest time between two runs of an expression if that is below p_limit, and otherwise NULL.
--- Computes the shortest gap between runs from the expression's fields. Sampling the next few runs would miss a short
--- gap that comes only once a month or year. Gaps are measured on the local clock, so that a day of 23 hours, when
--- daylight saving begins, does not make a daily schedule count as too frequent.
+-- The gap is computed from the expression's fields, because sampling the next few runs would miss a short gap that
+-- comes only once a month or year. Gaps are measured on the local clock, so that a day of 23 hours, when daylight
+-- saving begins, does not make a daily schedule count as too frequent.
 create or replace function mdm._gap_below(p_cron text, p_limit interval)
 returns interval
 language plpgsql
@@ -287,7 +289,7 @@ begin
 end
 $$;
 
--- Returns a name for the zone that is not also an abbreviation.
+-- Returns a name for a time zone that is not also an abbreviation.
 -- Four zones with daylight saving time share their name with an abbreviation for a fixed offset. AT TIME ZONE prefers
 -- the abbreviation, and would ignore daylight saving. So use a city that has the same rules.
 create or replace function mdm._time_zone(p_name text)
@@ -305,9 +307,9 @@ as $$
   end;
 $$;
 
--- Returns the last run time of a due schedule that is not after p_now.
--- Finds the latest run time that has passed. It uses a binary search, because a schedule may have missed millions of
--- runs during a long outage.
+-- Returns the latest run time of a due schedule that is not after p_now.
+-- For a cron expression it uses a binary search, because a schedule may have missed millions of runs during a long
+-- outage.
 create or replace function mdm._latest_time(p_schedule mdm.aa_job_schedule, p_now timestamptz)
 returns timestamptz
 language plpgsql

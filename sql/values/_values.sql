@@ -1,6 +1,6 @@
 -- Shared values: their names and tenants, and their expiry.
 
--- Returns whether a value has not expired, and belongs to one of these tenants. NULL stands for all.
+-- Returns whether a value is unexpired and belongs to one of these tenants (NULL = all).
 create or replace function mdm._may_see_value(p_value mdm.aa_job_value, p_bound_tenants uuid[])
 returns boolean
 language sql
@@ -11,7 +11,7 @@ as $$
     and (p_bound_tenants is null or mdm._tenant_or_nil(p_value.tenant_id) = any (p_bound_tenants));
 $$;
 
--- Returns the unexpired values with these names, of these tenants. NULL stands for all.
+-- Returns the unexpired values that have one of these names and belong to one of these tenants (NULL = all).
 create or replace function mdm._named_values(p_names text[], p_bound_tenants uuid[])
 returns setof mdm.aa_job_value
 language sql
@@ -24,7 +24,8 @@ as $$
     and mdm._may_see_value(v, p_bound_tenants);
 $$;
 
--- Returns the keys of the named values that the login sees. Raises MJ005 if it sees several with one name.
+-- Returns the primary keys of the values with these names that the login sees. Raises MJ005 if the login sees several
+-- values with one name.
 -- Callers go on with the keys, so a value that another tenant adds meanwhile is neither read nor deleted.
 create or replace function mdm._unambiguous_values(p_names text[])
 returns text[]
@@ -49,8 +50,8 @@ begin
 end
 $$;
 
--- Returns the tenants that the login sees and the option tenant_id selects. NULL stands for all. Raises MJ005 for an
--- option outside p_known.
+-- Returns the tenants that the login sees, narrowed by the option tenant_id if that is given (NULL = all tenants).
+-- Raises MJ005 for an option that is not in p_known.
 create or replace function mdm._tenants_of_options(p_options jsonb, p_known text[])
 returns uuid[]
 language plpgsql
@@ -71,9 +72,9 @@ begin
 end
 $$;
 
--- Returns the tenant for a write, and deletes its value of this name if that has expired. Raises MJ005 or MJ007 if the
--- login may not write it.
--- Prepares a write. An expired value is deleted first, or the new one would inherit its parts.
+-- Prepares the write of a value: returns the tenant to write for, and deletes that tenant's value of this name if it
+-- has expired. Raises MJ005 for an invalid or ambiguous name, or MJ007 if the login is not bound to the tenant.
+-- Without the deletion, the new value would inherit the parts of the expired one.
 create or replace function mdm._clear_expired_value(p_name text, p_tenant_id uuid)
 returns uuid
 language plpgsql
@@ -105,7 +106,7 @@ end
 $$;
 
 -- Deletes up to p_limit values that have expired since p_since, and returns how many.
--- The default is for a call of an earlier release that is in flight during an upgrade.
+-- p_since has a default for calls of an earlier release that are in flight during an upgrade.
 create or replace function mdm._purge_values(p_limit int, p_since timestamptz default '-infinity')
 returns int
 language plpgsql

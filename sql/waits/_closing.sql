@@ -1,9 +1,10 @@
 -- Deciding whether waits are over. Only the current state counts, so a check may be repeated at any time. The caller
 -- has locked the jobs that wait, and makes them due afterwards.
 
--- Gives a callback the counts of its batch, unless a member is unfinished.
--- Dead and cancelled members can be replayed, so such a batch is kept for a replay of its callback. A cancelled
--- callback gets the counts too.
+-- Closes the batch of a callback job, and adds the counts of its members by status to the callback's payload. Returns
+-- false, and changes nothing, if a member is unfinished.
+-- A batch with dead or cancelled members is kept for a replay of its callback, because those members can be replayed.
+-- Any other batch is deleted. A cancelled callback gets the counts too.
 create or replace function mdm._close_batch(p_job_id bigint)
 returns boolean
 language plpgsql
@@ -36,9 +37,9 @@ begin
 end
 $$;
 
--- Points the items of these waits at the jobs that have taken the place of their children.
--- A child may have continued or been superseded before its wait had committed. Returns the jobs whose waits have
--- changed.
+-- Points the items of these waits at the jobs that have taken the place of their children. Returns the jobs whose waits
+-- have changed.
+-- An item can be outdated because its child continued, or was superseded, before the wait had committed.
 create or replace function mdm._update_outdated_items(p_waits mdm.aa_job_wait[])
 returns bigint[]
 language plpgsql
@@ -66,9 +67,10 @@ begin
 end
 $$;
 
--- Closes those of these waits that are still over, and returns their jobs. See _wait_outcomes.
--- The rows exist, so this inserts nothing. It is no update, whose join could reuse a plan that was cached for a much
--- smaller table.
+-- Closes those of these waits that are still over, saves their outcomes, and returns their jobs. _wait_outcomes
+-- explains the arguments.
+-- The rows of the waits exist, so the INSERT only ever updates them. An UPDATE would need a join, which could reuse a
+-- plan that was cached for a much smaller table.
 create or replace function mdm._save_outcomes(p_waits mdm.aa_job_wait[], p_endings text[], p_places int[])
 returns bigint[]
 language plpgsql
@@ -95,9 +97,10 @@ begin
 end
 $$;
 
--- Closes the open waits of these jobs that have ended, have timed out or are part of a cycle, and returns those jobs.
--- The number of statements does not depend on the number of workflows. A cycle is looked for here rather than in
--- open_waits, where two jobs that join each other at the same moment would both see none.
+-- Closes the open waits of these jobs if the waits are over, have timed out or are part of a cycle. Returns the jobs
+-- whose waits it has closed.
+-- The number of statements does not depend on the number of workflows. Cycles are detected here rather than in
+-- open_waits, where two jobs that join each other at the same moment would both see no cycle.
 create or replace function mdm._close_waits(p_job_ids bigint[])
 returns bigint[]
 language plpgsql

@@ -1,9 +1,11 @@
 -- Changing what a workflow has been told, by a replay or a corrected signal.
 
--- Returns the last wait or batch of a job, or NULL if it has none or has saved a step since that wait ended.
--- The one rule for that: a later step or wait shows that the handler has acted on the outcomes, so they stand. A wait
--- that a replay has repeated is later than those with higher numbers. A batch is counted again whatever its callback
--- has saved, because that may have failed on the old counts.
+-- Returns the last wait or batch of a job, if the handler has not acted on its outcomes. Returns NULL if the job has no
+-- wait, or has saved a step since its last wait ended.
+-- This is the only place that decides whether outcomes may still change. A later step or wait shows that the handler
+-- has acted on them, so they stand. A wait that a replay has repeated is later than those with higher numbers. A batch
+-- is returned, to be counted again, whatever its callback has saved, because the callback may have failed on the old
+-- counts.
 create or replace function mdm._unused_wait(p_job_id bigint)
 returns mdm.aa_job_wait
 language plpgsql
@@ -31,7 +33,7 @@ begin
 end
 $$;
 
--- Gives the closed wait of a locked job the current values of the signals that it has received.
+-- Updates the outcomes of a locked job's closed wait with the current values of the signals that the wait has received.
 create or replace function mdm._correct_signals(p_wait mdm.aa_job_wait)
 returns void
 language plpgsql

@@ -1,11 +1,14 @@
 -- Finding and taking the events of aa_job_wait_event.
 
--- Returns the next value of mdm.wait_scan. No event of these tenants is due before its "since", and "has_events" says
--- whether one is due by p_until.
--- While an old snapshot is held, a scan from the start would read every event that has been taken since. So a session
--- keeps in the setting mdm.wait_scan a time before which it saw no event, and which transactions it could not see yet.
--- Only those can have added an earlier one, apart from a restore, which _recheck_waits makes up for. Losing the
--- setting costs one scan from the start.
+-- Finds the first event of these tenants that is due by p_until, and returns the next value of the setting
+-- mdm.wait_scan. p_noted is its previous value.
+-- In the result, "since" is a time before which no event of these tenants is due, and "has_events" says whether one is
+-- due by p_until.
+--
+-- While an old snapshot is held, a scan from the start would read every event that has been taken since that snapshot.
+-- So a session keeps in mdm.wait_scan a time before which it saw no event, and which transactions it could not see yet.
+-- Only those transactions can have added an earlier event, apart from a restore, which _recheck_waits makes up for.
+-- Losing the setting costs one scan from the start.
 --
 -- The function is stable, so that it reads the events in the snapshot that it notes.
 create or replace function mdm._find_first_event(p_noted jsonb, p_tenant_ids uuid[], p_until timestamptz)
@@ -55,9 +58,9 @@ begin
 end
 $$;
 
--- Deletes some due events, skipping locked ones. Returns their number, and the jobs whose waits to check.
--- An event for a signal or a child is replaced by one for each job that waits for it, because there may be more of
--- those than one call should check.
+-- Deletes up to 1,000 due events, skipping locked ones. Returns their number, and the jobs whose waits need a check.
+-- An event for a signal or a child is replaced by an event for each job that waits for that signal or child, because
+-- there may be more such jobs than one call should check.
 create or replace function mdm._take_events(
   p_since timestamptz,
   p_until timestamptz,
@@ -113,8 +116,9 @@ begin
 end
 $$;
 
--- Locks and returns those of these jobs that have an open wait. One that is locked already gets a new event.
--- Another session that has a job may have read its wait before the event, so that job is left to the next call.
+-- Locks and returns those of these jobs that have an open wait. A job that another session has locked is skipped, and
+-- gets a new event.
+-- That session may have read the job's wait before the old event was added, so the next call has to check the job.
 create or replace function mdm._try_lock_waiters(p_job_ids bigint[])
 returns bigint[]
 language plpgsql

@@ -4,8 +4,8 @@
 
 -- Records that a locked job has continued in an existing job.
 -- A handover is recorded only if a later wait can still name the job. A target that has ended is locked, so that no
--- purge takes its result before the row has committed. A running target is not, because it may be handing over to this
--- job at the same moment.
+-- purge deletes its result before the handover has committed. A running target is not locked, because it may be handing
+-- over to this job at the same moment.
 create or replace function mdm._record_handover(p_job_id bigint, p_target_id bigint)
 returns void
 language plpgsql
@@ -19,10 +19,10 @@ begin
 end
 $$;
 
--- Points the handovers to these locked jobs, which are about to be deleted, at the jobs that have taken their place, or
--- else saves their outcomes.
--- A target may have ended long before the handover, and is then purged first. Keeping it instead would also keep its
--- idempotency key taken, for as long as jobs hand over to it.
+-- Updates the handovers whose targets are these locked jobs, which are about to be deleted.
+-- A handover is pointed at the job that has taken its target's place, or else gets a copy of the target's outcome. A
+-- target may have ended long before the handover, and is then purged before the job that handed over. Keeping the
+-- target instead would also keep its idempotency key taken, for as long as jobs hand over to it.
 create or replace function mdm._save_handover_outcomes(p_job_ids bigint[])
 returns void
 language plpgsql

@@ -1,9 +1,11 @@
 -- The state of the jobs and signals that a wait is for. Nothing records it: it is read from aa_job and aa_job_signal,
 -- and copied to the item only before they are deleted. These functions only read.
 
--- Returns the items of a wait, each with the status of a job or deleted, and its copied outcome or value.
--- An unsent signal and a sleep are pending, and so is a workflow's child that needs a repair. The offsets keep the
--- planner to the unique indexes. Inlined.
+-- Returns the items of a wait, each with its current status: a job status, or "deleted" for a child that no longer
+-- exists.
+-- An item also has the outcome that was copied to it, if any, and a signal has its value. An unsent signal and a sleep
+-- are pending, and so is a workflow's child that needs a repair. The OFFSET clauses keep the planner to the unique
+-- indexes. The planner inlines this function.
 create or replace function mdm._item_states(p_job_id bigint, p_wait_no int)
 returns table (
   place int, child_id bigint, signal text, status text, ended_at timestamptz, outcome jsonb, signal_value jsonb)
@@ -34,7 +36,8 @@ as $$
     and i.wait_no = p_wait_no;
 $$;
 
--- Returns whether a wait is for its deadline, alone or as one of several of which the first counts.
+-- Returns whether a wait has a sleep (an item that ends at the deadline), either as its only item or as one of several
+-- of which the first to end decides.
 create or replace function mdm._is_sleep(p_wait mdm.aa_job_wait)
 returns boolean
 language plpgsql
@@ -53,8 +56,9 @@ begin
 end
 $$;
 
--- Returns an item of a wait that has not ended, if there is one.
--- The last item is likely to end last. From there the search goes down, so a wait reads each item about once. Inlined.
+-- Returns one unfinished item of a wait, or no row if all items have ended.
+-- The search starts at the last item, which is likely to end last, and goes down. A later search resumes at
+-- watched_place, so a wait reads each item about once. The planner inlines this function.
 create or replace function mdm._next_unfinished(p_wait mdm.aa_job_wait)
 returns table (place int, child_id bigint)
 language sql
@@ -73,8 +77,9 @@ as $$
   limit 1;
 $$;
 
--- Returns the item whose end has ended a wait for the first item or the first failure, if there is one.
--- The times decide, so it does not matter how late this is called. A sleep ends at the deadline. Inlined.
+-- Returns the item that has decided a wait for the first item or for the first failure, or no row if none has.
+-- The items' end times decide, so it does not matter how late this function is called. A sleep ends at the deadline.
+-- The planner inlines this function.
 create or replace function mdm._deciding_item(p_wait mdm.aa_job_wait, p_now timestamptz)
 returns table (place int)
 language sql
@@ -94,10 +99,10 @@ as $$
   limit 1;
 $$;
 
--- Returns the status and error of a job that has ended, and its result.
--- A worker that cannot store a result saves the reason under the step jobrunner.dropped_result.
--- The result is apart from the rest, so that a caller reads a large one only if it needs it. A job that needs a repair
--- ends only by being deleted. Inlined.
+-- Returns the outcome (status and error) and the result of a job that has ended.
+-- The result is a separate column, so that a caller reads a large result only if it needs it. A worker that cannot
+-- store a result saves the reason under the step jobrunner.dropped_result, and the status is then no_result. A job that
+-- needs a repair ends only by being deleted, so its status is "deleted". The planner inlines this function.
 create or replace function mdm._ending_of_job(p_job_id bigint)
 returns table (outcome jsonb, result jsonb)
 language sql
@@ -123,7 +128,8 @@ as $$
   offset 0;
 $$;
 
--- Adds the result to an outcome that lacks it.
+-- Adds p_result to the outcome of a job that is done, unless the outcome has a result already. Returns any other
+-- outcome unchanged.
 create or replace function mdm._with_result(p_outcome jsonb, p_result jsonb)
 returns jsonb
 language sql
@@ -136,11 +142,14 @@ as $$
   end;
 $$;
 
--- Returns the outcomes of those of these waits that are still over, each in order.
--- For each wait, p_endings has the status of its unfinished items, or NULL if there should be none, and p_places has
--- its deciding item. An item that ended after the deadline counts as unfinished, however late this is called. It is a
--- loop so that results beyond the limit are not collected, and one query so that a purge cannot come between an item
--- and its job.
+-- Returns the outcomes of each of these waits, in the order of its items. Leaves out a wait that is no longer over,
+-- because a child has just been replayed.
+-- For each wait, p_endings has the status to give its unfinished items, or NULL if there should be none, and p_places
+-- has its deciding item. An item that ended after the deadline counts as unfinished, however late this function is
+-- called.
+--
+-- The function loops so that it does not collect results beyond the limit of 16 MiB for a wait. It reads everything in
+-- one query, so that a purge cannot come between reading an item and reading its job.
 create or replace function mdm._wait_outcomes(p_waits mdm.aa_job_wait[], p_endings text[], p_places int[])
 returns table (job_id bigint, wait_no int, outcomes jsonb)
 language plpgsql
@@ -205,9 +214,9 @@ begin
 end
 $$;
 
--- Returns the jobs that wait for a job, directly or through others. In a cycle, it is one of them.
--- It goes up rather than down, because a job has few ancestors and may have many descendants. UNION ends a cycle.
--- Inlined.
+-- Returns the jobs that wait for a job, directly or through others. A job in a cycle of waits is its own ancestor.
+-- The search goes up rather than down, because a job has few ancestors and may have many descendants. UNION stops the
+-- recursion in a cycle. The planner inlines this function.
 create or replace function mdm._waiting_ancestors(p_job_id bigint)
 returns setof bigint
 language sql
@@ -228,7 +237,8 @@ as $$
   select a.id from ancestor a where not a.is_start;
 $$;
 
--- Returns a workflow that waits for this job, if the job needs a repair.
+-- Returns a workflow that waits for this job, if the job needs a repair. Otherwise, or if no workflow waits, returns
+-- NULL.
 create or replace function mdm._parent_awaiting_repair(p_job_id bigint)
 returns bigint
 language plpgsql

@@ -1,8 +1,9 @@
 -- Beginning waits: their rows, children and events. All but the first need the lock on the job that waits.
 
--- Locks the jobs of open_waits. Raises MJ001 unless each is running under its lease.
--- In the order of id, as the other calls that end runs. The status is compared as text to keep the planner on the
--- primary key.
+-- Locks the jobs that are about to wait. p_waits is the argument of open_waits. Raises MJ001 unless each job is running
+-- under its lease.
+-- The jobs are locked in id order, as in the other calls that end runs. The status is compared as text to keep the
+-- planner on the primary key.
 create or replace function mdm._lock_waiters(p_waits jsonb)
 returns void
 language plpgsql
@@ -31,10 +32,10 @@ begin
 end
 $$;
 
--- Points the items of these locked children at the latest jobs of their workflows.
--- A key may belong to a job whose workflow has continued under another kind or key. The lock makes continue_job wait,
--- so that it moves the new item too, and keeps a purge from taking the result. A superseded job is left to
--- _follow_successors.
+-- Points the wait items for these locked children at the latest jobs of the children's workflows, and locks those jobs.
+-- A child's idempotency key may belong to a job whose workflow has continued under another kind or key. The lock on the
+-- latest job makes continue_job wait, so that it moves the new item too, and keeps a purge from deleting the result. A
+-- superseded job is left to _follow_successors.
 create or replace function mdm._join_latest_jobs(p_child_ids bigint[])
 returns void
 language plpgsql
@@ -63,9 +64,10 @@ begin
 end
 $$;
 
--- Enqueues a JSON array of jobs, each as the item of a wait that p_items has for it.
--- A job that existed before is shared. It is locked, so that no purge takes its result before the item has committed.
--- If a purge was first, or the job has just handed its key on to a successor, it is enqueued again.
+-- Enqueues a JSON array of jobs as children, and saves a wait item for each. p_items has the items, in the same order.
+-- A child that existed before is "shared". It is locked, so that no purge deletes its result before the item has
+-- committed. If a purge came first, or the child has just handed its idempotency key on to a successor, the child is
+-- enqueued again.
 create or replace function mdm._enqueue_children(
   p_jobs jsonb,
   p_items mdm.aa_job_wait_item[],
@@ -118,9 +120,11 @@ begin
 end
 $$;
 
--- Saves new items for the jobs of earlier waits. The JSON array p_joins names the earlier item of each.
--- The children are locked before their items are read, so that neither a purge nor a successor misses the new items. If
--- a successor was first, the old item has moved, and that job is locked too.
+-- Saves wait items for jobs that are already children in earlier waits. For each of p_items, the JSON array p_joins
+-- names the earlier item.
+-- The children are locked before the final reading of their earlier items, so that neither a purge nor a successor
+-- misses the new items. If a successor came first, the earlier item has moved to that successor, which is then locked
+-- too.
 create or replace function mdm._join_children(p_joins jsonb, p_items mdm.aa_job_wait_item[])
 returns void
 language plpgsql
@@ -162,8 +166,9 @@ begin
 end
 $$;
 
--- Saves valid waits with their items and events, and enqueues their children.
--- An empty wait is over at once. It is saved all the same, so that a later run cannot find something to wait for there.
+-- Saves validated waits with their items and events, and enqueues their children.
+-- An empty wait is over at once. It is saved all the same, so that a later run of the job cannot wait for something
+-- else under that name.
 create or replace function mdm._insert_waits(p_requests mdm._wait_request[], p_actor_principal_id uuid)
 returns void
 language plpgsql
@@ -246,7 +251,7 @@ begin
 end
 $$;
 
--- Has resolve_waits check the open wait of a job at a time.
+-- Adds an event that makes resolve_waits check the open wait of a job at p_due_at.
 create or replace function mdm._request_check(p_job_id bigint, p_tenant_id uuid, p_due_at timestamptz)
 returns void
 language plpgsql
@@ -258,7 +263,8 @@ end
 $$;
 
 -- Deletes the events for the deadlines of these jobs' waits.
--- Otherwise the event of a long timeout would outlive its wait. One that is due may be locked, and goes by itself.
+-- Otherwise the event of a long timeout would outlive its wait. Locked events are skipped: such an event is due, and
+-- resolve_waits deletes it anyway.
 create or replace function mdm._drop_deadlines(p_job_ids bigint[], p_deadlines timestamptz[])
 returns void
 language plpgsql

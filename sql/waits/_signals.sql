@@ -1,9 +1,10 @@
 -- Where a signal goes, and what it may carry. These functions only read.
 
--- Returns the key and tenant under which a signal is stored. It is impossible for a job that is done, does not exist or
--- has another tenant.
--- The key job/7/review is what operators see, so it is accepted with or without the job and its tenant. That holds only
--- once the workflow has waited for it: an application's own keys may look the same.
+-- Returns the key and tenant under which a signal is stored.
+-- o_is_possible is false if the signal is addressed to a job that is done, does not exist or has another tenant.
+-- Operators see a job's own signal under its full key, such as job/7/review, so that key is accepted with or without
+-- p_job_id and p_tenant_id. But it is recognized only once the workflow has waited for the signal, because an
+-- application's own keys may look the same.
 create or replace function mdm._signal_address(
   p_key text,
   p_job_id bigint,
@@ -43,8 +44,9 @@ begin
 end
 $$;
 
--- Returns whether the text of a JSON value has more than p_bytes.
--- A number of a few bytes can print as 100,000 digits, so those are added up one by one before the whole is printed.
+-- Returns whether the text of a JSON value is longer than p_bytes.
+-- A number that is stored in a few bytes can print as 100,000 digits. So the lengths of the numbers are added up one by
+-- one before the whole value is printed.
 create or replace function mdm._prints_longer_than(p_value jsonb, p_bytes int)
 returns boolean
 language plpgsql
@@ -68,7 +70,8 @@ end
 $$;
 
 -- Returns whether the open wait of a job is for a signal that has not been sent.
--- A list asks this for each of its jobs, so of a large fan-out it reads only the start.
+-- A list of jobs calls this function for each job. So it reads only the first 100 items of a large wait, unless the
+-- wait is for the first item to end.
 create or replace function mdm._needs_signal(p_job_id bigint)
 returns boolean
 language plpgsql

@@ -3,8 +3,9 @@
 -- A key is unique only within a kind, so in another kind it may belong to unrelated work. The successor then goes
 -- without the key, and remembers it in a step: see _dropped_key.
 
--- Enqueues the successor of a locked job, and returns it, or the existing job that takes its place.
--- For a successor that keeps both the kind and key of p_job, names a key itself, or has none.
+-- Enqueues the successor of a locked job, and returns its ID, or that of an existing job that takes its place.
+-- This function is for a successor that keeps both the kind and the idempotency key of p_job, names a key itself, or
+-- has none. _enqueue_with_key_if_free handles the others.
 create or replace function mdm._enqueue_successor(
   p_job mdm.aa_job,
   p_next jsonb,
@@ -43,11 +44,11 @@ exception
 end
 $$;
 
--- Enqueues the successor of a locked job with the inherited key p_key, or without it if another workflow holds that key
--- in the successor's kind.
--- A workflow holds the keys of all its jobs until it is done, because a newer job with one of them would supersede it.
--- Another transaction may be taking the key at this moment. Only the enqueue can tell, because it waits for that one.
--- It is then rolled back, and the next round sees the new holder.
+-- Enqueues the successor of a locked job with the inherited idempotency key p_key, or without a key if another workflow
+-- holds p_key in the successor's kind.
+-- A workflow holds the keys of all its jobs until it is done, because a newer job with one of those keys would
+-- supersede it. Another transaction may be taking the key at this moment. Only the enqueue can tell, because it waits
+-- for that transaction. The enqueue is then rolled back, and the next round of the loop sees the new holder.
 create or replace function mdm._enqueue_with_key_if_free(
   p_job mdm.aa_job,
   p_next jsonb,

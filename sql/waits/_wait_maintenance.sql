@@ -1,10 +1,10 @@
 -- The part of maintenance that looks after waits. Writes aa_job_wait_pass and aa_job_wait_event.
 
--- Reads one item of each of the next p_limit open waits, and adds an event for those that may be over. Returns whether
--- more are left.
--- The guarantee behind the events: it finds a wait whose child was ended by hand, or whose event is lost. Each call
--- goes on where the last one stopped. A long purge has thousands of rounds, so a pass over many waits is followed by a
--- pause. The caller holds the maintenance lock.
+-- Checks the next p_limit open waits, and adds an event for each that may be over. Returns whether more waits are left.
+-- This check is the safety net behind the events: it finds a wait whose child was ended by hand, or whose event was
+-- lost. It reads one item of each wait, and looks for the deciding item of a wait that can end early. Each call goes on
+-- where the last one stopped. A long purge has thousands of rounds, so a pass over many waits is followed by a pause.
+-- The caller holds the maintenance lock.
 create or replace function mdm._recheck_waits(p_limit int)
 returns boolean
 language plpgsql
@@ -56,7 +56,8 @@ $$;
 
 -- Rechecks up to p_limit open waits, and closes all that are known to be over. Returns how many it closed, or p_limit
 -- if more are left to recheck.
--- The record makes v_job_health warn if this keeps failing. No other check would, because a waiting job is not due.
+-- Each success is recorded with note_upkeep, so that v_job_health warns if this function keeps failing. No other check
+-- would warn, because a waiting job is not due.
 create or replace function mdm._maintain_waits(p_limit int)
 returns int
 language plpgsql

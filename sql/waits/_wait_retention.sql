@@ -46,9 +46,9 @@ begin
 end
 $$;
 
--- Forgets which workflows these jobs, which have just been deleted, belonged to.
--- The row of a workflow's latest job stays as long as an earlier job does, which would otherwise seem to be the end.
--- So does its handover.
+-- Deletes the records of which workflows these jobs belonged to, after the jobs themselves have been deleted.
+-- The row in aa_job_continuation of a workflow's latest job stays as long as an earlier job exists, which would
+-- otherwise seem to be the end of the workflow. The latest job's handover stays just as long.
 create or replace function mdm._erase_continuations(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -85,8 +85,8 @@ begin
 end
 $$;
 
--- Returns false only for a job that is done, and so cannot be replayed.
--- The job may be hidden from this login.
+-- Returns whether a job may still run. That is false only for a job that is done, and so cannot be replayed.
+-- A job that is not found counts as one that may run, because it may be hidden from this login.
 create or replace function mdm._may_still_run(p_job_id bigint)
 returns boolean
 language plpgsql
@@ -98,8 +98,9 @@ begin
 end
 $$;
 
--- Deletes up to p_limit signals that have expired since p_since, after saving them for the jobs that wait for them.
--- The default is for a call of an earlier release that is in flight during an upgrade.
+-- Deletes up to p_limit signals that have expired since p_since, and returns how many. First copies their values to the
+-- items of the jobs that wait for them.
+-- p_since has a default for calls of an earlier release that are in flight during an upgrade.
 create or replace function mdm._purge_signals(p_limit int, p_since timestamptz default '-infinity')
 returns int
 language plpgsql

@@ -1,6 +1,6 @@
 -- The rules for a new wait and for a signal. enqueue_jobs checks the children themselves.
 
--- Returns p_key, or raises MJ005.
+-- Validates the key of a signal, and returns it. Raises MJ005 unless the key has 1 to 255 bytes.
 create or replace function mdm._check_signal_key(p_key text)
 returns text
 language plpgsql
@@ -14,7 +14,8 @@ begin
 end
 $$;
 
--- Returns the time at which a duration ends, or NULL for NULL. Raises MJ005 if it is out of range.
+-- Returns the time at which a duration that starts now ends, or NULL for NULL. Raises MJ005 unless the duration is
+-- between 0 and 100 years.
 -- A day in the caller's time zone is not always 24 hours, so durations count in seconds.
 create or replace function mdm._time_after(p_duration interval, p_what text)
 returns timestamptz
@@ -28,8 +29,9 @@ begin
 end
 $$;
 
--- Returns the deadline of a wait, or NULL. Raises MJ005 if it is out of range.
--- Returns the end of the timeout or sleep. A time that has passed counts as now, or resolve_waits might skip its event.
+-- Returns the deadline of a wait, which is the end of its timeout or sleep, or NULL if it has neither. Raises MJ005 if
+-- the deadline is out of range.
+-- A time that has passed counts as now, because resolve_waits might otherwise skip the deadline's event.
 create or replace function mdm._deadline_of(p_request mdm._wait_request)
 returns timestamptz
 language plpgsql
@@ -53,7 +55,9 @@ begin
 end
 $$;
 
--- Returns the waits of open_waits, each with its number and with what its job has saved under that name.
+-- Parses the JSON argument of open_waits into one request for each wait.
+-- A request includes the wait's number and depth. If the job has already saved a wait with that name, the request also
+-- has the state and size of the saved wait.
 create or replace function mdm._parse_waits(p_waits jsonb)
 returns mdm._wait_request[]
 language plpgsql
@@ -82,9 +86,10 @@ begin
 end
 $$;
 
--- Raises MJ005 unless their jobs may begin these waits.
--- Cancelling and replaying recurse as deep as the workflow is, and a handler reads all its waits at each start. A wait
--- that can end early reads all its items whenever one of them ends.
+-- Raises MJ005 unless each of these waits is valid, and its job may begin it.
+-- The depth of a workflow is limited, because cancelling and replaying recurse that deep. The number of a job's waits
+-- is limited, because its handler reads them all at each start. A wait that can end early may have fewer items than
+-- others, because it reads them all whenever one of them ends.
 create or replace function mdm._check_waits(p_requests mdm._wait_request[])
 returns void
 language plpgsql
@@ -163,8 +168,8 @@ begin
 end
 $$;
 
--- Raises MJ005 if one of these children needs a lock key that the job or an ancestor blocks.
--- A workflow blocks its strict lock key while it waits, so a later job with that key could never start.
+-- Raises MJ005 if one of the children p_jobs needs a lock key that the waiting job or one of its ancestors blocks.
+-- Under strict_order, a workflow blocks its lock key while it waits, so a later job with that key could never start.
 create or replace function mdm._check_strict_keys(p_job_id bigint, p_jobs jsonb)
 returns void
 language plpgsql
