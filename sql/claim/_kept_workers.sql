@@ -18,7 +18,7 @@
 -- the worker free until the member has no more jobs, because a backlog under a low rate would then stop all the
 -- worker's other kinds.
 
--- Those of a claim's kinds that share a limit with some kind that the claim does not serve; NULL = none.
+-- Returns those of a claim's kinds that share a limit with some kind that the claim does not serve; NULL = none.
 create or replace function mdm._members_of_partly_served_limits(p_kinds mdm.aa_job_kind[], p_served_kinds text[])
 returns mdm.aa_job_kind[]
 language plpgsql
@@ -36,7 +36,8 @@ begin
 end
 $$;
 
--- The name of the setting that says since when a session's workers have all been busy with jobs outside a shared limit.
+-- Returns the name of the session setting that records since when the session's workers have all been busy with jobs
+-- outside a shared limit.
 -- If the session's last claim filled its batch without any job of this shared limit, the setting has the time of that
 -- claim, in seconds since 1970. Otherwise it is Infinity, which means that the worker is not away. A session without
 -- the setting counts as having been away for a long time. Inlined.
@@ -49,8 +50,9 @@ as $$
   select 'mdm.away_' || md5(p_shared_limit);
 $$;
 
--- At the end of a claim, records in the session, for each shared limit, whether the claim has filled its batch with
--- only jobs outside that limit, and if so when.
+-- Records in the session, for the shared limit of each of p_members, whether the claim has filled its batch with only
+-- jobs outside that limit, and if so when.
+-- Runs at the end of a claim. _away_setting describes the values.
 create or replace function mdm._remember_absence(p_members mdm.aa_job_kind[], p_ids bigint[], p_is_full boolean)
 returns void
 language plpgsql
@@ -65,9 +67,8 @@ begin
 end
 $$;
 
--- Whether a shared limit can have a slot by p_until, and a member that only other workers serve competes with p_member
--- for that slot.
--- Keeping a worker free for p_member is worthwhile only if both of these hold:
+-- Returns whether it is worthwhile to keep a worker free until p_until for p_member, a kind in a shared limit.
+-- Both of these conditions must hold:
 --   - The limit could let a job start by p_until: its size is not zero, and it has a token by then if it needs one.
 --   - Another member competes for the slot. That is a member which this claim does not serve, which is not paused, and
 --     which has a running job or is waiting for the limit. Without such a member, the slot will still be free when the
@@ -113,12 +114,15 @@ begin
 end
 $$;
 
--- Begins to keep this worker free for a member that got no slot, if the worker has been away. Otherwise, unless the
--- worker is already being kept free, lets the member's entry in the queue expire in a moment, so that the limit does
--- not wait for a busy worker. Returns the entry.
--- Call this when the batch is full, but has no job of the member's shared limit. A worker is kept free only if this
--- claim has tried and failed to get a slot for the member. That shows in one of two ways, which are the two branches of
--- the union:
+-- Updates a member's entry in the queue of its shared limit when the worker is about to be busy with other jobs, and
+-- returns the entry.
+-- Call this when the batch is full, but has no job of the member's shared limit. If the worker has been away and the
+-- member's turn is worth waiting for, the entry begins to keep the worker free. Otherwise an entry that this claim has
+-- queued is set to expire in a moment, so that the limit does not wait for a busy worker. The entry is left as it is if
+-- it is already keeping this worker free.
+--
+-- A worker is kept free only if this claim has tried and failed to get a slot for the member. That shows in one of two
+-- ways, which are the two branches of the union:
 --   - The whole limit had no slot, so the claim has entered the member in the limit's queue since p_now.
 --   - A tenant's share of the limit had no slot, so the claim has parked (set aside) a job of the member.
 create or replace function mdm._renew_busy_member(
@@ -176,7 +180,7 @@ begin
 end
 $$;
 
--- Returns whether the full batch p_ids must be one job smaller, to keep a worker free for one of these members. Also
+-- Returns whether the full batch p_ids must be one job smaller, to keep a worker free for one of p_members. Also
 -- updates the members' entries in the queues of their shared limits.
 -- The worker is not kept free in these cases:
 --   - Every job in the batch is more urgent than the member's job, so a more urgent job would have to be left out.

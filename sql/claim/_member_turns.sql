@@ -19,7 +19,7 @@
 -- lock, that keep the limit from being exceeded. So entries are written without that lock. Like the row of a token
 -- bucket, an entry is replaced with a delete and an insert, which never wait for another transaction.
 
--- The latest row of aa_job_member_turn for a kind, if any.
+-- Returns a member's entry in the queue of its shared limit: the kind's latest row of aa_job_member_turn, if any.
 -- Inlined.
 create or replace function mdm._turn_of_member(p_job_kind text)
 returns setof mdm.aa_job_member_turn
@@ -30,7 +30,7 @@ as $$
   select t.* from mdm.aa_job_member_turn t where t.job_kind = p_job_kind order by t.id desc limit 1;
 $$;
 
--- Stores a member's entry, and deletes the previous one unless that is locked.
+-- Stores a member's entry in the queue of its shared limit, and deletes the previous entry unless that row is locked.
 -- p_turn.id names the row to replace. The times in p_turn are NULL if the member has never been in the queue, because
 -- it has waited only for a tenant's share of the limit. They then default to the current time, so the entry has already
 -- expired and records only the kept worker.
@@ -106,7 +106,7 @@ begin
 end
 $$;
 
--- Whether a claim with these lanes must leave the free slots of a shared limit to a member that it does not serve.
+-- Returns whether a claim must leave the free slots of a shared limit to a member that the claim does not serve.
 -- Another member is ahead of this claim's members if its next job has a lower priority number, or if the priority is
 -- the same and that member has waited longer. It counts only while it has a due job that it could start, and while it
 -- is limited for all tenants together (_needs_room). The second condition matters if a cool-down was the only such
@@ -157,9 +157,9 @@ begin
 end
 $$;
 
--- At the end of a claim, for each shared limit of which the claim has got a job, moves the members that the claim asked
--- for to the back of that limit's queue.
--- p_wants_more: the batch is short, so the worker would have taken more jobs.
+-- Moves the members that a claim has asked for to the back of their shared limit's queue, if the claim has got a job of
+-- that limit.
+-- Runs at the end of a claim. p_wants_more says that the batch is short, so the worker would have taken more jobs.
 create or replace function mdm._pass_member_turns(
   p_kinds mdm.aa_job_kind[],
   p_lanes mdm._claim_lane[],

@@ -13,7 +13,7 @@
 --
 -- Locks the rows of aa_job_lock for the limits of those kinds, and writes aa_job_member_turn.
 
--- How many of the jobs have one of these kinds.
+-- Returns how many of the jobs in p_ids have one of the kinds in p_job_kinds.
 create or replace function mdm._count_jobs_of(p_ids bigint[], p_job_kinds text[])
 returns bigint
 language plpgsql
@@ -28,7 +28,7 @@ begin
 end
 $$;
 
--- Of all the places that these kinds have won together, keeps the first p_room and removes the rest.
+-- Keeps the first p_room of the places that the kinds in p_job_kinds have won together, and removes their other places.
 -- p_lane_nos is a result of _divide_places. o_cut_kinds are the kinds that have lost a place; NULL = none.
 create or replace function mdm._cut_places(
   p_lanes mdm._claim_lane[],
@@ -53,11 +53,13 @@ begin
 end
 $$;
 
--- Adds the limits of these kinds to the rooms, and returns those limits, each shared one after its members.
--- Locks the limits that have no entry in io_rooms yet, and counts their room. Shared limits are handled before their
--- members (the kinds that share them). If it is the turn of a member that this claim does not serve, the shared limit
--- gets no room, and this claim takes no lock for that limit or its members. Otherwise a concurrent claim for that other
--- member could find the limit locked, and miss its turn.
+-- Locks the limits of the given kinds, counts how many jobs each has room for, and adds those numbers to io_rooms.
+-- A limit that already has an entry in io_rooms is not locked or counted again. o_limits has all the kinds' limits,
+-- with each shared limit after its members (the kinds that share it).
+--
+-- Shared limits are locked before their members. If it is the turn of a member that this claim does not serve, the
+-- shared limit gets no room, and this claim takes no lock for that limit or its members. Otherwise a concurrent claim
+-- for that other member could find the limit locked, and miss its turn.
 --
 -- p_ahead is the number of extra candidates that the claim locks only to park the blocked ones (a look-ahead, see
 -- _rounds.sql). They are never started, so they do not count against the room, and need not wait for a member's turn.
@@ -95,11 +97,13 @@ begin
 end
 $$;
 
--- Takes away the places for which a limit with max_running or max_rate has no room, and names their kinds.
--- Applies max_running and max_rate to the result of _divide_places. First, each kind keeps only as many places as it
--- has free slots and tokens. Then the members of a shared limit together keep only as many places as the shared limit
--- has slots and tokens. A kind's limits are locked the first time that the kind wins a place. If they were locked
--- earlier, a claim that fills its batch with other kinds would needlessly keep other workers from claiming this kind.
+-- Removes from the result of _divide_places the places for which max_running or max_rate leaves no room. o_cut_kinds
+-- are the kinds that have lost a place; NULL = none.
+-- First, each kind keeps only as many places as it has free slots and tokens. Then the members of a shared limit
+-- together keep only as many places as the shared limit has slots and tokens.
+--
+-- A kind's limits are locked the first time that the kind wins a place. If they were locked earlier, a claim that fills
+-- its batch with other kinds would needlessly keep other workers from claiming this kind.
 create or replace function mdm._fit_places(
   p_lanes mdm._claim_lane[],
   p_taken_ids bigint[],
@@ -173,7 +177,7 @@ as $$
   select p_rooms || jsonb_build_object(p_lane.job_kind, 0);
 $$;
 
--- Whether the batch may have no more jobs from this lane.
+-- Returns whether the lane's kind has no room left, so that the batch may take no more jobs from the lane.
 create or replace function mdm._is_out_of_room(p_rooms jsonb, p_lane mdm._claim_lane)
 returns boolean
 language sql

@@ -11,7 +11,7 @@
 -- Each session uses a setting to remember the tenant that it served last. A position that all sessions shared would be
 -- a row that every claim has to update.
 
--- The turn of the jobs that were enqueued before their kind was fair.
+-- Returns the turn that is shared by the jobs that were enqueued before their kind became fair.
 create or replace function mdm._first_turn()
 returns uuid
 language sql
@@ -21,7 +21,7 @@ as $$
   select mdm._tenant_or_nil(null);
 $$;
 
--- The turn of the jobs without a tenant.
+-- Returns the turn that is shared by the jobs without a tenant.
 create or replace function mdm._last_turn()
 returns uuid
 language sql
@@ -31,11 +31,10 @@ as $$
   select mdm._turn_of(true, null);
 $$;
 
--- Up to p_wanted tenants with a due job, after p_after and up to p_until, and the due time and ID of the first job of
--- each. Gives up after p_most_idle tenants that have no due job.
--- Lists the tenants in (p_after, p_until] that have a due job in the lane. This is a skip scan: one index probe leads
--- from each tenant to the first job of the next, however many jobs they have. A tenant whose first job is not due
--- counts as "idle", and the search gives up after p_most_idle of those.
+-- Returns up to p_wanted tenants that have a due job in a lane, with the due time and ID of each tenant's first job.
+-- Searches the tenants after p_after, up to and including p_until. This is a skip scan: one index probe leads from each
+-- tenant to the first job of the next, however many jobs they have. A tenant whose first job is not due counts as
+-- "idle", and the search gives up after p_most_idle of those.
 --
 -- While an old snapshot keeps dead index entries from being removed, a busy tenant has a "floor": a time before which
 -- it has no pending job. A probe must not run into such a tenant, because it would read all the dead entries before
@@ -120,9 +119,10 @@ begin
 end
 $$;
 
--- Like _next_turns, but it gives up after p_most_idle tenants without a due job, unless that is NULL.
--- Goes once round the circle of tenants: from the tenant after p_after up to the last turn, and then from the first
--- turn up to p_after. It stops early once it has p_wanted tenants. o_saw_all says that it completed the circle.
+-- Returns up to p_wanted of the next tenants that have a due job in a lane, by going once round the circle of tenants.
+-- The circle goes from the tenant after p_after up to the last turn, and then from the first turn up to p_after. The
+-- search stops early once it has p_wanted tenants, or after p_most_idle tenants without a due job (NULL = no limit).
+-- The results are those of _next_turns: o_saw_all says that the search has completed the circle.
 create or replace function mdm._turns_of_round(
   p_lane mdm._claim_lane,
   p_after uuid,
@@ -170,9 +170,11 @@ begin
 end
 $$;
 
--- Up to p_wanted of the next tenants with a due job in a lane; the times of those jobs, and their IDs if known; where
--- the search ended; and whether it went all the way round.
--- Finds the next tenants with due jobs. There are three methods, which give the same answer at different costs:
+-- Returns up to p_wanted of the next tenants after p_after that have a due job in a lane.
+-- Also returns the due time of each tenant's first job, and its ID if known. o_last_visited is the tenant at which the
+-- search ended, and o_saw_all says that the search went round all tenants.
+--
+-- There are three methods, which give the same answer at different costs:
 --   1. Step from tenant to tenant. This is the cheapest while most tenants with pending jobs have a due one.
 --   2. After c_most_idle tenants without a due job, read the lane's due jobs and group them by tenant.
 --   3. If there are c_most_jobs due jobs or more, go round the tenants again, scanning past the idle ones.
@@ -227,9 +229,9 @@ begin
 end
 $$;
 
--- Like _next_turns, for a claim that has a lane for each of its tenants.
--- A claim that names its tenants needs no search, because it has a lane for each tenant with a due job. This sorts
--- those lanes into the order of their turns, starting with the tenant after p_after.
+-- Returns the tenants of p_lanes in the order of their turns, starting with the tenant after p_after.
+-- This takes the place of _next_turns, and has the same results, when a claim names its tenants. Such a claim needs no
+-- search, because it has a lane for each tenant with a due job.
 create or replace function mdm._turns_of_lanes(
   p_lanes mdm._claim_lane[],
   p_after uuid,
@@ -251,12 +253,11 @@ begin
 end
 $$;
 
--- Locks up to p_limit jobs of these tenants, in turn. Also returns the tenant that went last.
--- Locks up to p_limit jobs, divided among the tenants in p_turns, and takes each tenant's oldest jobs. If these are all
--- the tenants with due jobs (p_are_all), each pass of the loop gives every tenant an equal share (v_each), and a
--- remainder goes to the next tenants in order, one job each. A tenant that has too few jobs for its share drops out,
--- and the next pass divides the unused part of that share. If p_are_all is false, each tenant in p_turns gets at most
--- one job, because other tenants may have due jobs too.
+-- Locks up to p_limit jobs, divided among the tenants in p_turns, and returns their IDs and the tenant that went last.
+-- Takes each tenant's oldest jobs. If p_turns has all the tenants with due jobs (p_are_all), each pass of the loop
+-- gives every tenant an equal share (v_each), and a remainder goes to the next tenants in order, one job each. A tenant
+-- that has too few jobs for its share drops out, and the next pass divides the unused part of that share. If p_are_all
+-- is false, each tenant in p_turns gets at most one job, because other tenants may have due jobs too.
 create or replace function mdm._take_turns(
   p_lane mdm._claim_lane,
   p_turns uuid[],
@@ -347,10 +348,10 @@ begin
 end
 $$;
 
--- Locks up to p_limit jobs of the tenants after p_after, in turn. Also returns the tenant after which the next claim
--- continues, and whether it went round all tenants without finding enough jobs.
--- Searches for the next tenants and locks their jobs. If that gives too few jobs, as when other claims have locked some
--- of them, it searches again, up to c_most_searches times in all.
+-- Searches for the next tenants after p_after that have due jobs, and locks up to p_limit of their jobs, in turn.
+-- If that gives too few jobs, as when other claims have locked some of them, the search is repeated, up to
+-- c_most_searches times in all. o_last_turn is the tenant after which the next claim continues. o_exhausted says that
+-- the search went round all tenants without finding enough jobs.
 create or replace function mdm._lock_in_searched_turns(
   p_lanes mdm._claim_lane[],
   p_after uuid,
@@ -389,13 +390,15 @@ begin
 end
 $$;
 
--- Like _lock_in_searched_turns, but locks nothing and returns NULL if the lane has many due jobs, or any that were
--- enqueued before the kind was fair.
--- This is for a lane whose tenants are held back by a limit. Their jobs are parked, and are woken only as slots or
--- tokens become free. So most tenants have no due job, and the others have one or two. A search from tenant to tenant
--- would step over many idle tenants, and would have to start again whenever another claim had locked the jobs that it
--- found. So this reads all the due jobs once, and sorts them into turns: every tenant's first job, then every tenant's
--- second, and so on.
+-- Sorts all due jobs of a lane into turns, starting with the tenant after p_after, and locks the first p_limit jobs.
+-- The results are those of _lock_in_searched_turns. But if the lane has many due jobs, or any that were enqueued before
+-- the kind was fair, nothing is locked and the results are NULL.
+--
+-- This function is for a lane whose tenants are held back by a limit. Their jobs are parked, and are woken only as
+-- slots or tokens become free. So most tenants have no due job, and the others have one or two. A search from tenant to
+-- tenant would step over many idle tenants, and would have to start again whenever another claim had locked the jobs
+-- that it found. So the due jobs are read once and sorted: every tenant's first job, then every tenant's second, and so
+-- on.
 create or replace function mdm._lock_in_sorted_turns(
   p_lane mdm._claim_lane,
   p_after uuid,
@@ -446,12 +449,14 @@ begin
 end
 $$;
 
--- Like _lock_oldest, but the tenants take turns. io_last_turns has the tenant that each lane served last, as {name of a
--- setting: tenant}, for _remember_turns to store.
--- Locks up to p_limit jobs of a fair kind, with its tenants taking turns. p_lanes all have the same kind and priority:
--- either one lane for all tenants, or one for each tenant that the claim names. The turns continue after the tenant
--- that this claim served last, or else after the tenant that this session served last. A new session starts at a random
--- position.
+-- Locks up to p_limit due jobs of a fair kind, with its tenants taking turns. Returns their IDs, and the same flags as
+-- _lock_oldest.
+-- p_lanes all have the same kind and priority: either one lane for all tenants, or one for each tenant that the claim
+-- names.
+--
+-- The turns continue after the tenant that this claim served last, or else after the tenant that this session served
+-- last. A new session starts at a random position. io_last_turns has the tenant that each lane served last, as {name of
+-- a setting: tenant}, for _remember_turns to store.
 create or replace function mdm._lock_round_robin(
   p_lanes mdm._claim_lane[],
   p_limit int,
@@ -525,7 +530,7 @@ begin
 end
 $$;
 
--- Stores the last tenant of each fair lane in the session.
+-- Stores in the session's settings the tenant that each fair lane served last, so that the next claim continues there.
 create or replace function mdm._remember_turns(p_last_turns jsonb)
 returns void
 language plpgsql

@@ -6,7 +6,7 @@
 -- Any login can take any advisory lock, and could stall a worker that way. So _try_lock_worker and _await_claims ignore
 -- the holders that have no privilege to call claim_job.
 
--- The first key of the advisory lock on a worker's ID.
+-- Returns the first key of the advisory lock on a worker's ID. The second key is a hash of that ID.
 create or replace function mdm._worker_lock_class()
 returns int
 language sql
@@ -33,11 +33,11 @@ begin
 end
 $$;
 
--- Waits for the end of a worker's claims that are in progress. Takes the exclusive lock on its ID, unless a later claim
--- has begun meanwhile.
--- Waits until the claims that held the lock at the start have ended. Later claims are not waited for: the claims of
--- several sessions can overlap without end, so the lock may never be free. This polls, because a blocking lock request
--- would also wait for a login that has taken the lock without the privilege to call claim_job.
+-- Waits until a worker's claims that are in progress have ended.
+-- Takes the exclusive lock on the worker's ID if that lock becomes free. A claim that begins meanwhile can prevent
+-- that, and is not waited for: the claims of several sessions can overlap without end, so the lock may never be free.
+-- The function polls, because a blocking lock request would also wait for a login that has taken the lock without the
+-- privilege to call claim_job.
 create or replace function mdm._await_claims(p_worker_id text)
 returns void
 language plpgsql

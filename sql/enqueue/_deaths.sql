@@ -2,7 +2,7 @@
 -- Every way to die calls _record_deaths, in the transaction that ends the job. Writes aa_job, aa_audit_log and
 -- aa_job_refused_reaction.
 
--- Returns the key in a reaction's context that has the ID of the dead job.
+-- Returns the key under which a reaction's context holds the ID of the dead job.
 create or replace function mdm._reaction_mark()
 returns text
 language sql
@@ -12,7 +12,7 @@ as $$
   select 'reaction_to';
 $$;
 
--- Returns a payload of up to 1 MiB as it is, and of a larger one only the top-level values of up to 1 KiB.
+-- Shortens a payload of over 1 MiB to its top-level values of up to 1 KiB. Returns a smaller payload as it is.
 -- Redacting a huge payload could outlast a statement timeout, and the death would never be recorded. Its small values
 -- are enough to say what the job was about.
 create or replace function mdm._shortened_payload(p_payload jsonb)
@@ -39,7 +39,7 @@ begin
 end
 $$;
 
--- Returns the reaction to the death of a job, as an element for enqueue_jobs.
+-- Builds the job that reacts to the death of job p_job_id, as an element of the list for enqueue_jobs.
 create or replace function mdm._reaction_to(p_job_id bigint, p_cause text)
 returns jsonb
 language plpgsql
@@ -68,9 +68,10 @@ begin
 end
 $$;
 
--- Enqueues the reactions to these dead jobs, and keeps those that are refused for _retry_reactions.
--- A reaction that is refused, as by a disabled kind, must keep neither its death nor other reactions from being
--- recorded, so it is saved for a retry. They are tried together first, because each try is a subtransaction.
+-- Enqueues the reactions to the given dead jobs, and saves those that are refused for _retry_reactions.
+-- A reaction that is refused, as by a disabled kind, must not keep the death or the other reactions from being
+-- recorded. All reactions are tried together first, and one by one only if that fails, because each try is a
+-- subtransaction.
 create or replace function mdm._enqueue_reactions(p_job_ids bigint[], p_cause text, p_actor_principal_id uuid)
 returns void
 language plpgsql
@@ -95,7 +96,7 @@ exception
 end
 $$;
 
--- Enqueues up to p_limit refused reactions of each kind, and returns whether to call it again.
+-- Tries again to enqueue up to p_limit refused reactions of each kind. Returns whether another call is needed.
 -- The current on_death counts, so that correcting a misspelled name delivers the reactions, and removing it drops them.
 create or replace function mdm._retry_reactions(p_limit int)
 returns boolean

@@ -3,10 +3,10 @@
 -- they lock, and _expire_overdue finds the jobs that no claim reaches. Waits for no job. Writes aa_job and
 -- aa_job_expiry.
 
--- Returns when a job with this expires_after expires; NULL if it has started or ended.
--- A claim sets claimed_together. A replay clears it, except in a workflow, and so does a worker that returns a first
--- lease unused. attempts and lease_no would not do: a recovery can reset both. A batch's callback is due so late that
--- it cannot expire while it waits. Inlined.
+-- Returns when a job expires under p_expires_after; NULL if the job has started or ended.
+-- A job counts as started if claimed_together is set, which a claim does. A replay clears that column, except in a
+-- workflow, and so does a worker that returns a first lease unused. attempts and lease_no would not do: a recovery can
+-- reset both. A batch's callback is due so late that it cannot expire while it waits. Inlined.
 create or replace function mdm._deadline(p_job mdm.aa_job, p_expires_after interval, p_first_due_at timestamptz)
 returns timestamptz
 language sql
@@ -35,8 +35,8 @@ as $$
   where j.id = any (p_job_ids);
 $$;
 
--- Sets mdm.claim_expiries for the jobs that a claim is about to return.
--- A worker may hold a job for a while before it starts it, so it has to know the deadline.
+-- Tells the worker how soon the jobs that its claim is about to return expire, by setting mdm.claim_expiries.
+-- A worker may hold a job for a while before starting it, and so has to know the deadline.
 create or replace function mdm._report_expiries(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -51,8 +51,8 @@ begin
 end
 $$;
 
--- Cancels those of the locked jobs that had expired at p_now, or retires them if they are superseded. Returns their
--- ids.
+-- Cancels those of the locked jobs that had expired at p_now, and returns their IDs.
+-- An expired job that is also superseded is retired instead of cancelled, and its ID is returned too.
 create or replace function mdm._expire_locked(p_job_ids bigint[], p_now timestamptz)
 returns bigint[]
 language plpgsql
@@ -97,9 +97,10 @@ begin
 end
 $$;
 
--- Returns when maintenance has to look at a job of aa_job_expiry next; NULL if it has started or ended.
--- Nothing tells aa_job_expiry when a batch closes, or when a job comes back unstarted. A callback that still waits has
--- at least its whole time left. The time is never in the past, where a scan may no longer look.
+-- Returns when maintenance next has to check a job of aa_job_expiry; NULL if the job can no longer expire.
+-- Nothing tells aa_job_expiry when a batch closes, or when a job comes back unstarted. So a job that runs under its
+-- first lease is checked again in a minute. A callback that still waits has at least its whole time left, and is
+-- checked after that time. The result is never in the past, where a scan may no longer look.
 create or replace function mdm._expiry_check_at(p_job mdm.aa_job, p_expires_after interval, p_first_due_at timestamptz)
 returns timestamptz
 language sql
@@ -113,7 +114,7 @@ as $$
   end;
 $$;
 
--- Sets when maintenance looks at those of the jobs that are in aa_job_expiry.
+-- Sets the time of maintenance's next expiry check, for those of the given jobs that have a row in aa_job_expiry.
 create or replace function mdm._plan_expiry_checks(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -148,8 +149,8 @@ begin
 end
 $$;
 
--- Saves the first due time of those of the locked running jobs that can expire, before they are postponed.
--- A worker that postpones a job again and again, as for a rate limit of its own, must not put off its expiry.
+-- Saves the first due time of locked running jobs that are about to be postponed, if they can still expire.
+-- A worker that postpones a job again and again, as for a rate limit of its own, must not put off the job's expiry.
 create or replace function mdm._keep_deadlines(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -168,7 +169,7 @@ begin
 end
 $$;
 
--- Gives new or locked jobs their own expiry. Elements with a NULL are skipped.
+-- Gives new or locked jobs an expires_after of their own. The arrays are parallel, and a pair with a NULL is skipped.
 create or replace function mdm._set_expiries(p_job_ids bigint[], p_expiries interval[])
 returns void
 language plpgsql

@@ -17,10 +17,11 @@ begin
 end
 $$;
 
--- Returns whether a job has just given way, is the oldest unfinished generation of its key, and has not been overtaken.
--- A job that is pending because it gave way goes on beside a newer job. Otherwise frequent requests would keep every
--- generation from reaching its end. But only the oldest does so, or half-done generations would pile up. Nor does
--- it once the newest has overtaken it, by ending or by taking their lock key, because it would overwrite newer work.
+-- Returns whether a job that has given way may resume although its idempotency key has a newer job.
+-- A job that is pending because it gave way goes on beside the newer job. Otherwise frequent requests would keep every
+-- generation from reaching its end. But only the key's oldest unfinished generation does so, or half-done generations
+-- would pile up. Nor does the job resume once the newest generation has overtaken it, by completing or by taking their
+-- lock key, because the job would then overwrite newer work.
 create or replace function mdm._resumes_beside_newer(p_job_id bigint, p_newest_id bigint)
 returns boolean
 language plpgsql
@@ -67,10 +68,11 @@ begin
 end
 $$;
 
--- Marks the locked jobs whose key has a newer generation as done, and returns their ids.
--- Marks jobs done, with an audit row and the note "superseded by <id>", if their key has a newer generation: that job
--- will do the work, with the newer payload. The caller has locked the rows. One query checks them all, because claims
--- call this. A workflow goes on beside the newer job, as a running job does.
+-- Marks as done those of the given jobs whose idempotency key has a newer generation, and returns their IDs. The caller
+-- has locked the jobs.
+-- The newer job will do the work, with the newer payload. Each retired job gets an audit row, and "superseded by <id>"
+-- as its last_error. A workflow is not retired: it goes on beside the newer job, as a running job does. So may a job
+-- that has given way (_resumes_beside_newer). One query checks all the jobs, because claims call this function.
 create or replace function mdm._retire_superseded(p_job_ids bigint[], p_actor_principal_id uuid)
 returns setof bigint
 language plpgsql
@@ -127,10 +129,12 @@ begin
 end
 $$;
 
--- Updates a job if it is still pending and the newest with its key. Otherwise returns false and leaves nothing locked,
--- except a job that it has cancelled as expired.
--- Updates a pending job. NULL keeps the stored value, and available_at changes only before the first attempt. A parked
--- job is unparked, so that the next claim checks its lock key and limits again.
+-- Updates a job if it is still pending and the newest with its idempotency key, and returns whether it did.
+-- A job that is half done (_is_half_done) is not updated, and an expired job is cancelled instead. When the result is
+-- false, nothing stays locked except such a cancelled job.
+--
+-- A NULL argument keeps the stored value, and available_at changes only before the first attempt. A parked job is
+-- unparked, so that the next claim checks its lock key and limits again.
 --
 -- The lock may have waited for a claim. The job is then running, and keeping the lock would make its worker wait for
 -- the producer's commit. Rolling back the subtransaction, with the internal error MJ999, releases it.
@@ -213,7 +217,8 @@ exception
 end
 $$;
 
--- Returns the new start of a debounced job, at most p_max_wait after its first enqueue. NULL stays NULL.
+-- Returns the new start of a debounced job: p_available_at, but at most p_max_wait after the job's first enqueue.
+-- Returns NULL if p_available_at is NULL.
 create or replace function mdm._capped_start(p_job_id bigint, p_available_at timestamptz, p_max_wait interval)
 returns timestamptz
 language sql
@@ -228,9 +233,9 @@ as $$
     and p_available_at is not null;
 $$;
 
--- Waits for a job's lock, and cancels the job if it has expired. Otherwise leaves nothing locked.
--- Cancels a job that was seen to have expired. If a claim or an update has got to it first, the subtransaction gives
--- the lock up again, as in _update_pending.
+-- Waits for the lock on a job that was seen to have expired, and cancels the job if it still is expired.
+-- If a claim or an update has got to the job first, nothing stays locked: rolling back the subtransaction releases the
+-- lock, as in _update_pending.
 create or replace function mdm._expire_if_overdue(p_job_id bigint)
 returns void
 language plpgsql
@@ -248,10 +253,11 @@ exception
 end
 $$;
 
--- Returns the unfinished job of a job's workflow, or cancels it if it has expired. If none is left, returns NULL and
--- holds off a replay.
--- Decides on_conflict ignore_while_unfinished. A key's work goes on if its newest job has continued in another one, or
--- has stopped for a repair. A job that has expired will never run, so it is cancelled here if nobody has done that yet.
+-- Returns the ID of the unfinished job that carries on the work of job p_job_id, which may be that job itself. Returns
+-- NULL if the work has ended, and then holds off a replay.
+-- This decides on_conflict ignore_while_unfinished. A key's work also goes on if its newest job has continued in
+-- another one, or has stopped for a repair. A job that has expired will never run, so it is cancelled here if nobody
+-- has done that yet.
 --
 -- A dead or cancelled job is locked, because a replay would make it unfinished again. Either that replay commits first,
 -- and the next round sees it, or it waits for the producer and is refused, because the key then has a newer job.
@@ -283,10 +289,11 @@ begin
 end
 $$;
 
--- Enqueues a validated job that has an idempotency key, with the id p_new_id unless that is NULL. The outcome is
--- inserted, existing or updated.
--- Finds the newest job with the key, and returns it, updates it or inserts the next generation. After losing a race
--- against another producer, a claim or a purge, it tries again with a new snapshot.
+-- Enqueues a validated job that has an idempotency key. Returns the job's ID, and the outcome: inserted, existing or
+-- updated.
+-- Finds the newest job with the key, and returns it, updates it or inserts the next generation. An inserted job gets
+-- the ID p_new_id, unless that is NULL. After losing a race against another producer, a claim or a purge, the function
+-- tries again with a new snapshot.
 create or replace function mdm._enqueue_keyed(
   p_job_kind text,
   p_payload jsonb,
@@ -373,7 +380,7 @@ begin
 end
 $$;
 
--- Returns an ascending id for each job of a list that has idempotency keys, and NULL for any other list.
+-- Draws an ascending ID for each job of a list in which some job has an idempotency key. Returns NULL for other lists.
 -- enqueue_jobs inserts the jobs with idempotency keys last, and sorted. The jobs of a lock key must follow the caller's
 -- order all the same, so their ids are drawn beforehand, and they share one available_at.
 create or replace function mdm._draw_job_ids(p_jobs mdm._job_request[])

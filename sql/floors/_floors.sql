@@ -19,11 +19,14 @@
 --      ends, the horizon drops back to its start until the next survey.
 -- So a floor and the jobs must be read in the same snapshot, as a stable function does. These functions only read.
 
--- The horizon in this snapshot. Its time is NULL before the first survey.
--- Returns the horizon of the latest survey, lowered for the writers that it lists: the transactions that had written
--- jobs and were still open at that time. Once a writer's jobs are visible, because it has committed or is the current
--- transaction, they may be below the floors without a note. The horizon then drops to the earliest time and ID that
--- those jobs can have. The result also says whether any floors exist, and whether an old snapshot is held.
+-- Returns the horizon in the current snapshot: the time and job ID from which on no floor hides a job.
+-- The time is NULL before the first survey. The result also says whether any floors exist, and whether an old snapshot
+-- is held.
+--
+-- The horizon is that of the latest survey, lowered for the writers that the survey lists: the transactions that had
+-- written jobs and were still open at that time. Once a writer's jobs are visible, because it has committed or is the
+-- current transaction, they may be below the floors without a note. The horizon then drops to the earliest time and ID
+-- that those jobs can have.
 create or replace function mdm._current_horizon()
 returns mdm._horizon
 language plpgsql
@@ -56,7 +59,7 @@ begin
 end
 $$;
 
--- The times from p_since on, and before p_before.
+-- Returns the set of times from p_since up to but excluding p_before.
 -- Inlined, like the other functions in plain SQL here.
 create or replace function mdm._times_between(p_since timestamptz, p_before timestamptz)
 returns tstzmultirange
@@ -67,7 +70,7 @@ as $$
   select tstzmultirange(tstzrange(p_since, greatest(p_since, p_before)));
 $$;
 
--- The times from p_since on, without infinity.
+-- Returns the set of times from p_since on, excluding infinity.
 create or replace function mdm._times_since(p_since timestamptz)
 returns tstzmultirange
 language sql
@@ -77,7 +80,7 @@ as $$
   select tstzmultirange(tstzrange(p_since, 'infinity'));
 $$;
 
--- The times up to and including p_until.
+-- Returns the set of times up to and including p_until.
 create or replace function mdm._times_until(p_until timestamptz)
 returns tstzmultirange
 language sql
@@ -87,9 +90,9 @@ as $$
   select tstzmultirange(tstzrange('-infinity', p_until + interval '1 microsecond'));
 $$;
 
--- The ranges of a set of times, in order.
--- Turns a set of times into rows, so that a lateral join can scan an index once for each range. "offset 0" makes the
--- bounds plain values: under row-level security, PostgreSQL would not use lower() and upper() in an index condition.
+-- Returns a row for each range in a set of times, in order, so that a lateral join can scan an index once per range.
+-- "offset 0" makes the bounds plain values: under row-level security, PostgreSQL would not use lower() and upper() in
+-- an index condition.
 create or replace function mdm._ranges(p_times tstzmultirange)
 returns table (since timestamptz, before timestamptz)
 language sql
@@ -99,10 +102,10 @@ as $$
   select lower(r.times), upper(r.times) from unnest(p_times) r (times) offset 0;
 $$;
 
--- Adds the horizon and the notes of a line to its stored floors.
--- Adds to each stored floor all times from the horizon on, and the ranges of the line's notes for that kind and
--- priority. A lock key's first_id is lowered likewise. parked_times gets all of the resulting times too, because
--- parking a job writes no note: any job that was ready may have been parked since the survey.
+-- Returns a line's stored floors, each widened by all times from the horizon on, and by the ranges of the line's notes
+-- for that kind and priority.
+-- A lock key's first_id is lowered likewise. parked_times gets all of the resulting times too, because parking a job
+-- writes no note: any job that was ready may have been parked since the survey.
 create or replace function mdm._widen_floors(p_line text, p_floors mdm._floor[], p_horizon mdm._horizon)
 returns mdm._floor[]
 language plpgsql
@@ -127,9 +130,9 @@ begin
 end
 $$;
 
--- Like _floors_of, with no row for a line that has none. The caller checks that the horizon has floors.
--- Reads a line's newest row of aa_job_floor. The stored floors can be used as they are, unless the horizon has dropped
--- since they were measured or the line has notes. Then they are widened.
+-- Returns the current floors of a line, or no row if the line has none. The caller checks p_horizon.has_floors.
+-- This is the query behind _floors_of. It reads the line's newest row of aa_job_floor. The stored floors can be used as
+-- they are, unless the horizon has dropped since they were measured or the line has notes. Then they are widened.
 --
 -- Inlined, so that a statement about many lines needs no function call for each. The caller must turn enable_sort off,
 -- because a sort would read every old version of the row that a snapshot keeps. BETWEEN replaces = for a similar
@@ -158,8 +161,8 @@ as $$
   limit 1;
 $$;
 
--- The floors of a line's pending jobs, by kind and priority; NULL if it has none. For a kind or lock key, the floor of
--- its running jobs comes last.
+-- Returns the floors of a line's pending jobs, by kind and priority; NULL if the line has no floors.
+-- For a kind or lock key, the floor of its running jobs comes last.
 create or replace function mdm._floors_of(p_line text, p_horizon mdm._horizon)
 returns mdm._floor[]
 language plpgsql
@@ -177,7 +180,7 @@ begin
 end
 $$;
 
--- The floors of a lock key or tenant limit, by kind and priority; NULL = none.
+-- Returns the floors of a lock key or tenant limit, by kind and priority; NULL = none.
 -- Tenants and lock keys have floors only while an old snapshot is held. At other times PostgreSQL removes their dead
 -- index entries soon enough, and floors would cost more than they save.
 create or replace function mdm._floors_of_limit(p_limit text)
@@ -193,8 +196,8 @@ begin
 end
 $$;
 
--- The time at which a scan of a tenant's jobs at a priority can start.
--- Picks the floor with this priority from a line's floors, and returns its lower bound, or -infinity if there is none.
+-- Returns the time at which a scan of a tenant's jobs at p_priority can start, given the tenant's floors.
+-- That time is the lower bound of the floor with this priority, or -infinity if there is no such floor.
 create or replace function mdm._floor_since(p_floors mdm._floor[], p_priority bigint)
 returns timestamptz
 language plpgsql
@@ -213,12 +216,14 @@ begin
 end
 $$;
 
--- Splits the scan of a lock key's or tenant limit's jobs at its floors. Each row is one range, which starts at a
--- priority and time and ends before another priority. A tenant limit has one kind, so it passes NULL.
--- Splits a scan in the order of (priority, time) into one scan for each floor, and one for the priorities before the
--- first floor. An index scan can start at a given priority and time, but it then reads every later priority from its
--- beginning, dead entries included. So each scan ends before the next priority that has a floor. Without floors, the
--- result is a single scan of everything.
+-- Splits a scan of a lock key's or tenant limit's jobs into one scan for each floor, and one for the priorities before
+-- the first floor.
+-- The scans go in the order of (priority, time). Each row describes one scan, which starts at a priority and time, and
+-- ends before another priority. Without floors, the result is a single scan of everything. A tenant limit has only one
+-- kind, so its p_job_kind is NULL.
+--
+-- An index scan can start at a given priority and time, but it then reads every later priority from its beginning, dead
+-- entries included. That is why each scan ends before the next priority that has a floor.
 create or replace function mdm._split_at_floors(p_floors mdm._floor[], p_job_kind text)
 returns table (priority bigint, since timestamptz, before_priority bigint)
 language plpgsql
@@ -242,8 +247,8 @@ begin
 end
 $$;
 
--- The floors of a kind's pending jobs, by priority.
--- A kind's last floor is that of its running jobs. This returns all the others, and _running_times returns that one.
+-- Returns the floors of a kind's pending jobs, by priority.
+-- Leaves out the kind's last floor, which is that of its running jobs: see _running_times.
 create or replace function mdm._kind_floors(p_job_kind text, p_horizon mdm._horizon)
 returns mdm._floor[]
 language plpgsql
@@ -257,7 +262,7 @@ begin
 end
 $$;
 
--- A set of times that contains the claimed_at of every running job of a kind.
+-- Returns a set of times that contains the claimed_at of every running job of a kind.
 create or replace function mdm._running_times(p_job_kind text)
 returns tstzmultirange
 language plpgsql

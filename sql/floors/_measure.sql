@@ -5,7 +5,7 @@
 -- jobs starts from its current floor, so a dead index entry is not read again once a floor has passed it. These
 -- functions only read, and see the jobs of all tenants.
 
--- The times of the first jobs of a kind, within p_times, that are ready, parked or running (p_state).
+-- Returns the times of a kind's first p_limit jobs within p_times that are in p_state: ready, parked or running.
 -- Only the branch for p_state runs. Each state has its own index and time column. Here "ready" means pending and not
 -- parked.
 create or replace function mdm._first_times(
@@ -57,8 +57,8 @@ begin
 end
 $$;
 
--- The new floor of a kind's ready, parked or running jobs. p_old_times is the floor in force, or NULL if there is none.
--- Computes one floor of a kind, as the union of:
+-- Returns the new floor of a kind's ready, parked or running jobs (p_state), as a set of times.
+-- p_old_times is the floor in force, or NULL if there is none. The new floor is the union of:
 --   1. All times from the new horizon on.
 --   2. A short range around each of the first c_most jobs within the old floor. With fewer jobs, skip 3 and 4.
 --   3. The old floor's ranges from the last of those jobs up to the old horizon, unchanged, as they were not searched.
@@ -102,10 +102,9 @@ begin
 end
 $$;
 
--- The new floors of a kind: one for each priority that already has a floor or is in p_priorities, and one for its
--- running jobs.
--- Returns a floor for each priority, and then one with a NULL priority for the running jobs. parked_times includes the
--- times of the ready jobs, because those can be parked later without a note.
+-- Returns the new floors of a kind: one for each priority that already has a floor or is in p_priorities, and then one
+-- with a NULL priority for the running jobs.
+-- parked_times includes the times of the ready jobs, because those can be parked later without a note.
 create or replace function mdm._measure_kind(
   p_job_kind text,
   p_priorities int[],
@@ -138,10 +137,9 @@ begin
 end
 $$;
 
--- Up to 32 pairs of kind and priority to measure for a tenant or lock key, each with the start of its search.
--- Lists the pairs of kind and priority to measure for a tenant or lock key: those that have a floor, and the busy ones
--- in the two parallel arrays. Each comes with the time and ID at which its search can start, which are the lowest
--- possible if it has no floor yet.
+-- Returns up to 32 pairs of kind and priority to measure for a tenant or lock key.
+-- The pairs are those that have a floor, and the busy ones in the two parallel arrays. Each comes with the time and ID
+-- at which its search can start, which are the lowest possible if it has no floor yet.
 create or replace function mdm._with_lanes(p_floors mdm._floor[], p_job_kinds text[], p_priorities int[])
 returns table (job_kind text, priority int, since timestamptz, first_id bigint)
 language sql
@@ -158,7 +156,7 @@ as $$
   limit 32;
 $$;
 
--- The new floors of a tenant in a kind: one for each priority that already has a floor or is in p_priorities.
+-- Returns the new floors of a tenant in a kind: one for each priority that already has a floor or is in p_priorities.
 -- A tenant's floor is a single range for each priority. It starts at the tenant's earliest job, or at the new horizon
 -- if that is earlier. The three subqueries find:
 --   1. The tenant's first pending job that is not parked.
@@ -215,8 +213,8 @@ begin
 end
 $$;
 
--- The new floors of a lock key: one for each kind and priority that already has a floor or is in the two arrays, and
--- one for its running jobs.
+-- Returns the new floors of a lock key: one for each kind and priority that already has a floor or is in the two
+-- arrays, and one for the key's running jobs.
 -- A lock key's floor is a single range for each kind and priority. It starts at the earliest due time of a pending job,
 -- parked or not, or at the new horizon if that is earlier. first_id is the same kind of bound for scans in the order of
 -- ID, which also include running and dead jobs. The last row, without kind or priority, is for the running jobs, and
@@ -260,9 +258,10 @@ begin
 end
 $$;
 
--- The lines, kinds and priorities in which attempts have ended since a time.
--- Decides which lines are worth a floor, from a sample of each kind's latest completed jobs, of the latest failed
--- attempts, and of the latest notes of _note_activity.
+-- Returns the lines that are busy enough to be worth a floor, each with the kinds and priorities in which attempts have
+-- ended since p_since.
+-- The decision rests on a sample of each kind's latest completed jobs, of the latest failed attempts, and of the latest
+-- notes of _note_activity.
 --
 -- Without an old snapshot, only kinds qualify, at the priorities where over four attempts end per second. In a slower
 -- kind, reading a floor would cost claims more than the few dead index entries do.
@@ -353,8 +352,8 @@ begin
 end
 $$;
 
--- The new floors, up to a new horizon, of the lines that need them.
--- Chooses the lines to measure, and returns a new row of aa_job_floor for each. The three branches of the union are:
+-- Chooses the lines that need new floors, and returns a new row of aa_job_floor for each, measured up to horizon p_new.
+-- The three branches of the union choose:
 --   1. The busy lines. These are measured only for speed, so some may be left out: beyond c_most_busy, it takes a
 --      sample that differs from survey to survey. Kinds are counted apart, so that they crowd out no other line.
 --   2. The lines whose floors were measured beyond the horizon now in force. The horizon has dropped because a writer

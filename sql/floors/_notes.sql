@@ -3,9 +3,9 @@
 -- exclude that time. The note commits with the job, so any snapshot that sees the job also sees the note. A later
 -- survey merges the note into the stored floors, and deletes it. Writes aa_job_floor_note.
 
--- A short range that contains a time.
--- Returns the eighth of a second that contains the time. Rounding lets jobs with nearly the same time share one range,
--- and so one index probe. All times before 2000, including -infinity, share a single range.
+-- Returns the eighth of a second that contains p_at, as a range.
+-- Rounding lets jobs with nearly the same time share one range, and so one index probe. All times before 2000,
+-- including -infinity, share a single range.
 create or replace function mdm._range_around(p_at timestamptz)
 returns tstzrange
 language sql
@@ -20,7 +20,8 @@ as $$
   end;
 $$;
 
--- The time that the last survey announced, whether or not it has committed; NULL before the first.
+-- Returns the mark: the time that the last survey announced, even if that survey has not committed. NULL before the
+-- first survey.
 -- The mark is kept in a sequence, as milliseconds since 1970, because every transaction sees a sequence's new value at
 -- once, whatever its snapshot. The WHEN conditions of the triggers on aa_job repeat this expression.
 create or replace function mdm._current_mark()
@@ -30,10 +31,10 @@ as $$
   select to_timestamp(pg_sequence_last_value('mdm.aa_job_mark') / float8 '1000');
 $$;
 
--- Writes notes for the lines of a pending, running or dead job.
--- Writes a note for each line whose floors could hide the job: its kind, unless the job is dead; its tenant, if it is
--- pending; and its lock key, if p_is_new_to_key. A lock key's floors cover parked and ready jobs alike, so a job that
--- is only woken needs no note there.
+-- Writes a note for each line whose floors could hide a pending, running or dead job.
+-- Those lines are the job's kind, unless the job is dead; its tenant, if the job is pending; and its lock key, if
+-- p_is_new_to_key. A lock key's floors cover parked and ready jobs alike, so a job that is only woken needs no note
+-- there.
 --
 -- The jobs that one transaction wakes or inserts often fall into the same range. So the transaction remembers its last
 -- note for a kind and for a tenant in two settings, and does not write the same note again.
@@ -72,7 +73,7 @@ begin
 end
 $$;
 
--- The line of the notes of _note_activity, which has no floor.
+-- Returns the name of the line under which _note_activity writes its notes. That line has no floor.
 create or replace function mdm._activity_line()
 returns text
 language sql
@@ -82,11 +83,11 @@ as $$
   select 'activity';
 $$;
 
--- Tells the next survey that these jobs have moved on without a completion or a failed attempt.
--- Surveys tell which lines are busy from completed jobs and failed attempts. A job that is released, starts to wait,
--- expires or is cancelled leaves dead entries too, but no such trace. So it gets a note that widens no floor, and only
--- shows that its lines are busy. A sample of a large batch is enough. Only surveys delete notes, so until the first
--- survey, this stops writing them once there are enough to make a survey due.
+-- Tells the next survey that the given jobs have moved on without a completion or a failed attempt.
+-- Surveys recognize busy lines by their completed jobs and failed attempts. A job that is released, starts to wait,
+-- expires or is cancelled leaves dead entries too, but no such trace. So the job gets a note that widens no floor, and
+-- only shows that its lines are busy. A sample of a large batch is enough. Only surveys delete notes, so until the
+-- first survey, no more are written once there are enough to make a survey due.
 create or replace function mdm._note_activity(p_job_ids bigint[])
 returns void
 language plpgsql

@@ -3,10 +3,9 @@
 -- each survey does only a small part of it. One hidden job may be part of a whole bulk load, so finding one deletes all
 -- floors, and later surveys measure them afresh. Writes aa_job_floor.
 
--- Whether a floor hides a pending or running job.
--- Checks a job against the floors of its kind, its tenant and its lock key. It is hidden if its time is outside the
--- floor for its priority, or its ID is below a lock key's first_id. A tenant's floor does not cover jobs that are
--- parked for a lock key, so it is not checked for those.
+-- Returns whether a pending or running job is hidden by a floor of its kind, its tenant or its lock key.
+-- The job is hidden if its time is outside the floor for its priority, or its ID is below a lock key's first_id. A
+-- tenant's floor does not cover jobs that are parked for a lock key, so it is not checked for those.
 create or replace function mdm._is_below_floor(p_job mdm.aa_job, p_horizon mdm._horizon)
 returns boolean
 language plpgsql
@@ -34,7 +33,7 @@ begin
 end
 $$;
 
--- The first unfinished jobs within p_times that a floor hides. With p_gaps_only, only the floors of kinds are checked.
+-- Returns the first unfinished jobs within p_times that a floor hides. With p_gaps_only, checks only floors of kinds.
 -- For each floor of each kind, scans p_times in two parts:
 --   - The gaps, which the kind's floor excludes. Any job found there is hidden.
 --   - The ranges that the kind's floor includes, unless p_gaps_only. A job there can still be hidden by the floor of
@@ -101,12 +100,12 @@ begin
 end
 $$;
 
--- Searches backwards from p_before for a hidden job, and deletes all floors if it finds one. Returns the time from
--- which to continue, or NULL when the search is over.
--- Searches backwards in time from p_before, one period after another, for about 10 ms. The next survey continues from
--- the time that this returns. Dead entries are dense from around p_held_since on, when the old snapshot was first seen,
--- so the periods there are two seconds long. Before that time they grow with the distance from it, and 30 days before
--- it one last period covers the rest. Without an old snapshot, a single period covers everything.
+-- Searches backwards in time from p_before for a job that a floor hides, and deletes all floors if it finds one.
+-- Returns the time from which the next survey continues the search, or NULL when the search is over.
+-- Searches one period after another, for about 10 ms. Dead entries are dense from around p_held_since on, when the old
+-- snapshot was first seen, so the periods there are two seconds long. Before that time they grow with the distance from
+-- it, and 30 days before it one last period covers the rest. Without an old snapshot, a single period covers
+-- everything.
 create or replace function mdm._recheck_floors(p_before timestamptz, p_held_since timestamptz)
 returns timestamptz
 language plpgsql

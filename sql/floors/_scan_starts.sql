@@ -9,7 +9,7 @@
 -- The session keeps its state in the setting mdm.<scan>_scan, as {"at": time of the last whole scan, "since":
 -- position}. Losing the setting only causes a whole scan.
 
--- Makes the next scan of this session read the whole index, even if _end_scan is called before.
+-- Makes this session's next scan of the name p_scan read the whole index, even if _end_scan is called in between.
 create or replace function mdm._forget_scan(p_scan text)
 returns void
 language plpgsql
@@ -42,9 +42,9 @@ begin
 end
 $$;
 
--- Notes that a scan has left nothing to do before p_done_until.
--- Saves a position one minute before p_done_until, so that the next scan still finds rows that commit a little late.
--- Does nothing unless _begin_scan has found an old snapshot.
+-- Records that a scan has left nothing to do before p_done_until.
+-- The saved position is one minute earlier, so that the next scan still finds rows that commit a little late. Does
+-- nothing unless _begin_scan has found an old snapshot.
 create or replace function mdm._end_scan(p_scan text, p_done_until timestamptz)
 returns void
 language plpgsql

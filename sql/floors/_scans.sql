@@ -5,10 +5,10 @@
 -- The functions in plain SQL are inlined into the calling query, so a caller's LIMIT ends the scan early. Passing a
 -- volatile expression or a subquery as an argument would prevent the inlining.
 
--- The priorities at which a kind may have pending jobs, in order, with their floors.
--- Lists a kind's priorities in order, each with the times to scan. A priority that has a floor comes from that floor,
--- without a probe. Those in between are found with one index probe each, and have to be scanned in full. After 1,000
--- probes a plain scan is cheaper, so the last row has is_rest set, and stands for its own priority and all later ones.
+-- Returns the priorities at which a kind may have pending jobs, in order, each with the times to scan.
+-- A priority that has a floor comes from that floor, without a probe. The priorities in between are found with one
+-- index probe each, and have to be scanned in full. After 1,000 probes a plain scan is cheaper, so the last row has
+-- is_rest set, and stands for its own priority and all later ones.
 create or replace function mdm._pending_lanes(p_job_kind text)
 returns table (priority bigint, is_rest boolean, times tstzmultirange, parked_times tstzmultirange)
 language plpgsql
@@ -61,7 +61,7 @@ begin
 end
 $$;
 
--- The pending jobs of a kind that are not parked, and whose available_at is in p_times, in claim order.
+-- Returns the pending jobs of a kind that are not parked, and whose available_at is in p_times, in claim order.
 create or replace function mdm._unparked_jobs(p_job_kind text, p_times tstzmultirange)
 returns setof mdm.aa_job
 language sql
@@ -93,7 +93,7 @@ as $$
     order by j.priority)) n;
 $$;
 
--- The parked jobs of a kind, in claim order.
+-- Returns the parked jobs of a kind, in claim order.
 create or replace function mdm._parked_jobs(p_job_kind text)
 returns setof mdm.aa_job
 language sql
@@ -125,7 +125,7 @@ as $$
     order by j.priority)) n;
 $$;
 
--- The kinds that may have running jobs.
+-- Returns the kinds that may have running jobs.
 -- Lets a caller skip the idle kinds, of which there can be thousands, at the cost of one index probe each. A kind with
 -- a floor is not probed, as that would read its dead entries.
 create or replace function mdm._kinds_with_claims()
@@ -161,7 +161,7 @@ begin
 end
 $$;
 
--- The running jobs of a kind, oldest claim first.
+-- Returns the running jobs of a kind, oldest claim first.
 create or replace function mdm._claimed_jobs(p_job_kind text)
 returns setof mdm.aa_job
 language sql
@@ -180,9 +180,9 @@ as $$
     order by j.claimed_at) n;
 $$;
 
--- The unfinished jobs of a tenant with this lock key, with the columns of ix_aa_job_lock_key.
--- This function and the next each expose one of the two indexes on lock keys. Callers add their own conditions and
--- order.
+-- Returns a tenant's unfinished jobs that have the given lock key, with the columns of ix_aa_job_lock_key.
+-- This function and _key_jobs_by_id each expose one of the two indexes on lock keys. Callers add their own conditions
+-- and order.
 --
 -- Both indexes store "no tenant" as the nil UUID. Under row-level security PostgreSQL would not use that expression in
 -- an index condition, so these functions bypass the tenant policy. The planner also does not see that the expression is
@@ -203,7 +203,7 @@ as $$
     and j.completed_at is null;
 $$;
 
--- The jobs of a tenant that run with this lock key. p_floors are the key's; NULL = none.
+-- Returns a tenant's running jobs that have the given lock key. p_floors are the key's floors; NULL = none.
 -- A key's last floor is that of its running jobs. It has a range for each, so one long job does not make a scan read
 -- the dead entries of the short ones that have shared the key with it. Inlined.
 create or replace function mdm._running_key_jobs(p_tenant_id uuid, p_lock_key text, p_floors mdm._floor[])
@@ -222,7 +222,7 @@ as $$
     offset 0) n;
 $$;
 
--- The pending, running and dead jobs of a tenant with this lock key, in ix_aa_job_key_order.
+-- Returns a tenant's pending, running and dead jobs that have the given lock key, from ix_aa_job_key_order.
 -- Callers must use job_kind and id together in their bounds and ORDER BY. With id alone, the planner could scan the
 -- primary key instead.
 create or replace function mdm._key_jobs_by_id(p_tenant_id uuid, p_lock_key text)
@@ -238,7 +238,7 @@ as $$
     and j.status in ('pending', 'running', 'dlq');
 $$;
 
--- The pending, running and dead jobs of one kind on a lock key, in the order of id, from p_first_id on.
+-- Returns the pending, running and dead jobs of one kind on a lock key, in the order of id, from p_first_id on.
 create or replace function mdm._key_jobs_of_kind(p_tenant_id uuid, p_lock_key text, p_job_kind text, p_first_id bigint)
 returns table (id bigint, job mdm.aa_job)
 language sql
@@ -252,10 +252,11 @@ as $$
   order by j.tenant, j.job_kind, j.id;
 $$;
 
--- The kinds that may have pending, running or dead jobs with a lock key, and the lowest ID of each.
--- Lists the kinds on a lock key with a skip scan: one index probe leads from each kind to the first job of the next. A
--- probe must not run into a kind that has a floor, because it would read that kind's dead index entries. So the probes
--- stop before each such kind, which is added from its floor instead, and may turn out to have no jobs.
+-- Returns the kinds that may have pending, running or dead jobs with a lock key, and the lowest job ID that each can
+-- have there.
+-- This is a skip scan: one index probe leads from each kind to the first job of the next. A probe must not run into a
+-- kind that has a floor, because it would read that kind's dead index entries. So the probes stop before each such
+-- kind, which is added from its floor instead, and may turn out to have no jobs.
 create or replace function mdm._kinds_of_key(
   p_tenant_id uuid,
   p_lock_key text,
