@@ -1,7 +1,7 @@
 -- Helpers for arrays of job ids.
 
--- The ids that are not in p_excluded_ids.
--- By hash, since a batch can have thousands of ids.
+-- Returns the IDs in p_ids that are not in p_excluded_ids.
+-- NOT IN with a subquery compares by hash, which matters because a batch can have thousands of IDs.
 create or replace function mdm._array_except(p_ids bigint[], p_excluded_ids bigint[])
 returns bigint[]
 language plpgsql

@@ -1,8 +1,9 @@
 -- What goes into an audit row: the acting principal, and payloads without their secrets.
 
--- Returns the principal to record in an audit row.
--- The actor is the given principal, else the one mapped to the login, else "unknown". It never comes from a session
--- setting, which anybody could set. LIMIT 1 avoids an error if a platform's own table maps a login to two principals.
+-- Returns the principal to record in an audit row: the given principal, or else the one mapped to the login, or else
+-- "unknown".
+-- The actor never comes from a session setting, which anybody could set. LIMIT 1 avoids an error if a platform's own
+-- table maps a login to two principals.
 create or replace function mdm._actor(p_actor_principal_id uuid)
 returns uuid
 language plpgsql
@@ -33,9 +34,9 @@ as $$
   end;
 $$;
 
--- Adds the setting mdm.on_behalf_of, if there is one, to the payload of an audit row.
--- An application that acts for many people under one login names the person in the setting mdm.on_behalf_of. Any
--- session can set it, so it is only recorded beside the login and the actor, and never replaces them.
+-- Returns the payload of an audit row with the setting mdm.on_behalf_of added, if the session has that setting.
+-- An application that acts for many people under one login names the person there. Any session can set the value, so it
+-- is only recorded beside the login and the actor, and never replaces them.
 create or replace function mdm._with_person(p_payload jsonb)
 returns jsonb
 language sql

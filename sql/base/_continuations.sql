@@ -1,6 +1,6 @@
 -- A workflow that continues in new jobs keeps the ID of its first job as its address. These functions only read.
 
--- Returns the job that began the workflow which a job continues, or else that job.
+-- Returns the first job of the workflow that a job continues, or the job itself if it continues none.
 create or replace function mdm._first_job(p_job_id bigint)
 returns bigint
 language plpgsql
@@ -12,8 +12,8 @@ begin
 end
 $$;
 
--- Returns the latest job in which the workflow of a job has continued, or else that job. It may have been deleted.
--- The planner settings are pinned as in _newest_of_key.
+-- Returns the latest job in which a job's workflow has continued, or the job itself if the workflow has not continued.
+-- The returned job may have been deleted. The planner settings are pinned as in _newest_of_key.
 create or replace function mdm._latest_job(p_job_id bigint)
 returns bigint
 language plpgsql
@@ -75,7 +75,7 @@ as $$
   select 'schedule:' || p_name;
 $$;
 
--- Returns the name in a lock key from _schedule_lock_key, or NULL for any other key.
+-- Returns the schedule's name in a lock key from _schedule_lock_key, or NULL for any other key.
 -- Inlined.
 create or replace function mdm._schedule_in_key(p_lock_key text)
 returns text
@@ -90,7 +90,7 @@ as $$
 $$;
 
 -- Returns the schedule with this tenant and name if it forbids overlap, and otherwise NULL.
--- Two queries, because no index serves IS NOT DISTINCT FROM.
+-- There are two queries, because no index serves IS NOT DISTINCT FROM.
 create or replace function mdm._schedule_without_overlap(p_tenant_id uuid, p_name text)
 returns mdm.aa_job_schedule
 language plpgsql

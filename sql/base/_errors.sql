@@ -1,8 +1,9 @@
 -- Raising errors, checking common arguments, and grouping similar error texts.
 
--- Raises p_sqlstate (MJnnn) with message, detail (NULL = none) and hint.
--- Raises the engine's errors for callers, so that each has a SQLSTATE and a hint that names the remedy. Warnings, and
--- errors that a function catches itself, use RAISE directly. The built-in kinds have their own helper.
+-- Raises an error with the code p_sqlstate (MJnnn), a message, a detail (NULL = none) and a hint.
+-- The engine's errors for callers go through this function, so that each has a SQLSTATE and a hint that names the
+-- remedy. Warnings, and errors that a function catches itself, use RAISE directly. The built-in kinds have their own
+-- helper.
 create or replace function mdm._raise(p_sqlstate text, p_message text, p_detail text, p_hint text)
 returns void
 language plpgsql
@@ -34,10 +35,10 @@ as $$
   end;
 $$;
 
--- Returns the first line of an error with addresses, ids and numbers masked. Idempotent.
--- Reduces an error to what it shares with similar ones: its first line, with addresses, ids and numbers masked. The
--- first status code, such as 451 or 503, stays if it starts a message, because it tells problems apart. The patterns
--- have no backslash, which a session with standard_conforming_strings off would read as an escape.
+-- Returns what an error text shares with similar ones: its first line, with addresses, IDs and numbers masked.
+-- The first status code, such as 451 or 503, stays if it starts a message, because it tells problems apart. The
+-- function is idempotent. The patterns have no backslash, which a session with standard_conforming_strings off would
+-- read as an escape.
 create or replace function mdm._error_fingerprint(p_error text)
 returns text
 language plpgsql

@@ -25,8 +25,8 @@ end
 $do$;
 
 -- Returns false if no policy applies to the current role in this table, and true if one might.
--- A plain job must not pay for a query of the catalogs. This is inlined, and reads only the server's caches. A relation
--- that has neither a file nor partitions may be a view.
+-- A plain job must not pay for a query of the catalogs, so this function is inlined, and reads only the server's
+-- caches. A relation that has neither a file nor partitions may be a view.
 create or replace function mdm._may_hide_rows(p_table regclass)
 returns boolean
 language sql
@@ -47,8 +47,8 @@ as $$
 $$;
 
 -- Returns true if a policy lets the current role do anything in this table, and false if that is unknown.
--- A shortcut for the usual case, which is much faster than the whole rule: the table has the policy that the rule
--- asks for, and no restrictive one applies.
+-- This function is a shortcut for the usual case, and much faster than the full check in _hiding_policies: the table
+-- has the policy that the full check asks for, and no restrictive policy applies.
 create or replace function mdm._has_our_policy(p_table regclass)
 returns boolean
 language plpgsql
@@ -68,8 +68,8 @@ begin
 end
 $$;
 
--- Keeps the policies of a table from changing, and raises MJ007 if they keep the current role from any row in these
--- commands.
+-- Locks a table so that its policies cannot change, and raises MJ007 if they keep the current role from any row in the
+-- commands p_commands.
 -- Changing a policy takes an exclusive lock on the table. So after this lock, the answer holds until the transaction
 -- ends. The function is volatile, so that it sees a change that it has waited for.
 create or replace function mdm._lock_and_check_policies(p_table regclass, p_commands text[])

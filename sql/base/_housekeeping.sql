@@ -1,7 +1,7 @@
 -- A claim goes on when its survey or sweep fails, and leaves the error for v_job_health. Like a claim, these functions
 -- wait for no row. They write aa_job_housekeeping_error.
 
--- The statement_timeout in force, into which a claim fits its housekeeping; NULL = none.
+-- Returns the statement_timeout in force, into which a claim fits its housekeeping, or NULL if there is none.
 create or replace function mdm._statement_timeout()
 returns interval
 language sql
@@ -11,9 +11,9 @@ as $$
   select nullif(current_setting('statement_timeout'), '0')::interval;
 $$;
 
--- Whether a periodic call should leave the rest of its work to the next one.
+-- Returns whether a periodic call should leave the rest of its work to the next call.
 -- A worker claims nothing during a periodic call, so the call ends after a fifth of a second, or after a second if it
--- has done little. It stays well within a statement_timeout, which would undo its work every time.
+-- has done little. The call also stays well within a statement_timeout, which would undo its work every time.
 create or replace function mdm._is_time_up(p_began timestamptz, p_has_done_enough boolean)
 returns boolean
 language sql

@@ -22,8 +22,8 @@ exception
 end
 $$;
 
--- Locks these rows of mdm.aa_job_lock until the transaction ends, and returns those that it got. Creates missing rows,
--- and never waits.
+-- Locks these rows of aa_job_lock until the transaction ends, and returns the numbers of the rows that it has locked.
+-- Creates missing rows, and never waits.
 -- SKIP LOCKED leaves out a missing row just as it does a busy one, so a second query tells them apart.
 create or replace function mdm._try_lock_rows(p_lock_nos int[])
 returns int[]

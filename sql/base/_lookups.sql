@@ -1,8 +1,7 @@
 -- Facts that a job's own row does not hold. These functions only read.
 
--- Returns the newest job with an idempotency key, or NULLs if there is none.
--- Finds the newest generation of an idempotency key. There are two statements, because IS NOT DISTINCT FROM cannot use
--- an index.
+-- Returns the newest job with an idempotency key, which is the key's newest generation, or NULLs if there is none.
+-- There are two statements, because IS NOT DISTINCT FROM cannot use an index.
 --
 -- The planner settings are pinned here because some callers do not pin them, and all callers in a session share the
 -- cached plan, even one made while the table was empty. JIT is off because the cost penalty of a disabled scan type
@@ -58,7 +57,8 @@ as $$
   where mdm._is_attempt_step(o.name);
 $$;
 
--- Whether each statement sees who runs and waits now. A stricter transaction must neither admit nor wake.
+-- Returns whether the transaction is READ COMMITTED, so that each statement sees which jobs run and wait now.
+-- A transaction at a stricter isolation level must neither admit nor wake jobs.
 create or replace function mdm._is_read_committed()
 returns boolean
 language sql

@@ -1,7 +1,7 @@
 -- The role that owns the job system, and the tables and hook functions that it may use.
 
--- Returns mdm_owner, or the installing login in an installation without roles.
--- The role that the security definer functions run as.
+-- Returns the role that the security definer functions run as: mdm_owner, or the installing login in an installation
+-- without roles.
 create or replace function mdm._owner()
 returns regrole
 language sql
@@ -14,8 +14,9 @@ as $$
   where c.oid = 'mdm.aa_job'::regclass;
 $$;
 
--- For a bound login, if the functions do not run as mdm_owner: raises MJ007, unless there are no roles.
--- The limits that tenants share rely on the different owners of the tables and of _all_jobs.
+-- Raises MJ007 to say that the database was restored without its owners, unless the installation uses no roles.
+-- Callers use this function if the login is bound and the functions do not run as mdm_owner. The limits that tenants
+-- share rely on the different owners of the tables and of _all_jobs.
 create or replace function mdm._refuse_copy_without_owners()
 returns void
 language plpgsql
@@ -30,9 +31,8 @@ begin
 end
 $$;
 
--- Returns whether a table in schema mdm is our stand-in, rather than the platform's own.
--- Whether we created a table because the platform had none. Without roles the platform's tables may have our owner too,
--- so the comment must also say so.
+-- Returns whether a table in schema mdm is a stand-in, which we created because the platform had no such table.
+-- Without roles, the platform's tables may have our owner too, so the table's comment must also say "stand-in".
 create or replace function mdm._is_stand_in(p_table_name text)
 returns boolean
 language sql
@@ -49,9 +49,9 @@ as $$
       and obj_description(c.oid, 'pg_class') like '%stand-in%');
 $$;
 
--- Returns the tables of the job system that have a tenant policy.
--- A table is isolated by tenant if it has a policy named TABLE_tenant. Without roles, the platform's tables may have
--- our owner and such a policy too, and whether that is forced is not for us to change.
+-- Returns the tables of the job system that have a tenant policy, which is a policy named <table>_tenant.
+-- Without roles, the platform's tables may have our owner and such a policy too. They are left out, because whether
+-- their row-level security is forced is not for us to change.
 create or replace function mdm._tenant_tables()
 returns setof regclass
 language sql
@@ -69,11 +69,10 @@ as $$
   order by c.relname;
 $$;
 
--- Looks up a kind's function by qualified name, parameter type and result type. Raises MJ007 unless it may run as the
--- owner.
--- Looks up a kind's step or cleanup function. It does so on every call, because functions can be dropped or replaced at
--- any time. A hook is called with the privileges of mdm_owner, so it must belong to a member of that role or be
--- SECURITY DEFINER.
+-- Looks up a kind's step or cleanup function (a "hook") by its qualified name, parameter type and result type. Raises
+-- MJ007 unless the hook exists and may run as the owner.
+-- The lookup is repeated on every call, because functions can be dropped or replaced at any time. A hook is called with
+-- the privileges of mdm_owner, so it must belong to a member of that role or be SECURITY DEFINER.
 create or replace function mdm._find_hook(p_function text, p_argument regtype, p_result regtype)
 returns regproc
 language plpgsql

@@ -1,6 +1,7 @@
 -- Returns why row-level security would not restrict a bound login, and the remedy, or NULLs if it would.
--- The functions and views run as the owner of aa_job, so the tenant policies must apply to that role. This reads the
--- catalogs with the caller's snapshot, which shows the first binding together with the changes that it has made.
+-- The functions and views run as the owner of aa_job, so the tenant policies must apply to that role. This function
+-- reads the catalogs with the caller's snapshot, which shows the first binding together with the changes that the
+-- binding has made.
 create or replace function mdm._row_security_gap(out o_cause text, out o_remedy text)
 language plpgsql
 stable

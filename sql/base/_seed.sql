@@ -47,7 +47,8 @@ begin
 end
 $$;
 
--- Inserts a lost seed, with that of the built-in kinds if they are installed. Returns whether it did.
+-- Inserts the seed again if it was lost, including that of any installed built-in kinds. Returns whether it has done
+-- so.
 -- An insert would wait for another transaction that is inserting the same rows. So only the holder of a table lock
 -- inserts, and a caller that can do without the rows does not wait for that lock.
 create or replace function mdm._restore_seed(p_may_wait boolean)

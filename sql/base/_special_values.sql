@@ -1,9 +1,9 @@
 -- Names for the values that have a special meaning in a column. Each function is a single SQL expression without a
 -- SET clause, so the planner inlines it: a call costs nothing, and still matches the indexes.
 
--- Returns the available_at of a job with an open wait or batch.
--- A workflow or batch callback waits at this available_at, so that no claim finds it. It is the first time that enqueue
--- refuses, so no ordinary job has it. To ask whether a job is waiting, use _is_waiting.
+-- Returns the available_at at which a workflow or a batch's callback waits, so that no claim finds the job.
+-- This is the first time that enqueue refuses, so no ordinary job has it. To ask whether a job is waiting, use
+-- _is_waiting.
 create or replace function mdm._waiting_time()
 returns timestamptz
 language sql
@@ -13,7 +13,7 @@ as $$
   select timestamptz '9999-12-31 00:00:00+00';
 $$;
 
--- Returns false if no job with an open wait has this available_at.
+-- Returns whether a job with this available_at may have an open wait. False means that it certainly has none.
 -- Callbacks enqueued before version 0.3.0 wait one day earlier, where ordinary jobs can be too. So the time can only
 -- rule a job out, which saves the call of _is_waiting on a hot path.
 create or replace function mdm._may_be_waiting(p_available_at timestamptz)
@@ -53,9 +53,9 @@ as $$
   end, 300), '');
 $$;
 
--- Returns a claimed_together with which recovery refunds the attempt.
--- claimed_together counts the jobs of a claim, and recovery blames a job for a crash only if the count is 1. It sets
--- this value when a job that was claimed alone turns out to have shared its process, or the process did not crash.
+-- Returns the value of claimed_together that keeps recovery from blaming a job for a crash, and so refunds its attempt.
+-- claimed_together counts the jobs of a claim, and recovery blames a job only if the count is 1. Recovery sets this
+-- value when a job that was claimed alone turns out to have shared its process, or the process did not crash.
 create or replace function mdm._not_to_blame()
 returns int
 language sql
@@ -122,8 +122,8 @@ as $$
     and not mdm._is_attempt_step(p_name);
 $$;
 
--- Returns the mark of a failed attempt whose job was alone in a process that died.
--- The mark of a crash is merged into the value of the attempt's step.
+-- Returns the JSON that marks a failed attempt whose job was alone in a process that died.
+-- Recovery merges this mark into the value of the attempt's step.
 create or replace function mdm._crash_mark()
 returns jsonb
 language sql
@@ -144,8 +144,8 @@ as $$
   select coalesce(p_tenant_id, uuid '00000000-0000-0000-0000-000000000000');
 $$;
 
--- Returns whether a kind is paused at this time. v_job_counts, the built-in kinds and the Python package may not call
--- this, and repeat its expression.
+-- Returns whether a kind is paused at the time p_at.
+-- v_job_counts, the built-in kinds and the Python package may not call this function, and repeat its expression.
 create or replace function mdm._is_paused(p_kind mdm.aa_job_kind, p_at timestamptz)
 returns boolean
 language sql
@@ -193,7 +193,7 @@ as $$
 $$;
 
 -- Returns p_count + 1, but at most the largest integer.
--- Counters stop at the largest integer, so that an overflow never keeps a job from being released or recovered.
+-- Counters stop there so that an overflow never keeps a job from being released or recovered.
 create or replace function mdm._increment(p_count int)
 returns int
 language sql
@@ -204,7 +204,8 @@ as $$
 $$;
 
 -- Returns the lowest priority number.
--- A bigint, like the next, so that a range of priorities can end after the largest integer.
+-- The result is a bigint, like that of _beyond_priorities, so that a range of priorities can end after the largest
+-- integer.
 create or replace function mdm._lowest_priority()
 returns bigint
 language sql

@@ -1,7 +1,7 @@
 -- Parsing the durations, times and rates that arrive as text in JSON arguments.
 
--- Parses a duration such as 30s, 1h30m or 2 days into hours and seconds. NULL if the text is not one.
--- The duration grammar of util/durations.py. A cast to interval guesses: it reads '1,5 hours' as 29 hours.
+-- Parses a duration such as 30s, 1h30m or 2 days into hours and seconds. Returns NULL if the text is not a duration.
+-- The grammar is that of util/durations.py. A cast to interval would guess: it reads '1,5 hours' as 29 hours.
 create or replace function mdm._parse_duration(p_text text)
 returns interval
 language plpgsql
@@ -81,7 +81,7 @@ exception
 end
 $$;
 
--- Parses the duration in a setting of a kind or job. NULL if the text is not one.
+-- Parses the duration in a setting of a kind or job. Returns NULL if the text is not a duration.
 create or replace function mdm._setting_duration(p_text text)
 returns interval
 language plpgsql
@@ -93,10 +93,11 @@ begin
 end
 $$;
 
--- Parses a time inside JSON. A plain duration counts backward if p_past is true. Raises MJ005, naming p_name, for an
--- ambiguous form, and a data exception for an impossible date.
--- The time grammar of util/durations.py. A cast to timestamptz guesses: it reads '05.01.2026' as 1 May, and
--- 'UTC+1' as one hour behind UTC. Unlike Python, this also takes PostgreSQL's own literals where they are unambiguous.
+-- Parses a time that arrives as text in JSON. A plain duration counts from now, and backward if p_past is true. Raises
+-- MJ005, naming p_name, for an ambiguous form, and a data exception for an impossible date.
+-- The grammar is that of util/durations.py. A cast to timestamptz would guess: it reads '05.01.2026' as 1 May, and
+-- 'UTC+1' as one hour behind UTC. Unlike the Python parser, this function also takes PostgreSQL's own literals where
+-- they are unambiguous.
 create or replace function mdm._parse_time(p_text text, p_name text, p_past boolean)
 returns timestamptz
 language plpgsql
@@ -143,7 +144,8 @@ begin
 end
 $$;
 
--- Rewrites a rate such as 100/min or 500/day as aa_job_kind stores it. Raises MJ005, naming p_name.
+-- Rewrites a rate such as 100/min or 500/day as aa_job_kind stores it. Raises MJ005, naming p_name, for an invalid or
+-- ambiguous rate.
 -- aa_job_kind stores rates per s, m or h. Any other period becomes a rate per hour, rounded down.
 create or replace function mdm._parse_rate(p_text text, p_name text)
 returns text
@@ -179,7 +181,7 @@ begin
 end
 $$;
 
--- A rate such as 14/s, 100/m or 0.5/h in jobs per second.
+-- Converts a rate such as 14/s, 100/m or 0.5/h to jobs per second.
 -- The constraints of aa_job_kind have validated the rate. Inlined.
 create or replace function mdm._per_second(p_rate text)
 returns double precision

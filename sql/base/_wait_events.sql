@@ -1,7 +1,7 @@
 -- What the folders above waits/ need of it: whether a job waits, and a way to say that an awaited job has ended.
 
 -- Returns whether a job has an open wait, or is the callback of an open batch.
--- The wait's row decides. available_at cannot: see _may_be_waiting.
+-- The row of aa_job_wait decides, because available_at cannot: see _may_be_waiting.
 create or replace function mdm._is_waiting(p_job_id bigint)
 returns boolean
 language plpgsql
@@ -15,8 +15,8 @@ begin
 end
 $$;
 
--- Returns whether a job has ever begun a wait.
--- A workflow is a job that has opened a wait. It is pending most of the time, but its work has already begun.
+-- Returns whether a job is a workflow, which means that it has opened a wait at some time.
+-- A workflow is pending most of the time, but its work has already begun.
 create or replace function mdm._is_workflow(p_job_id bigint)
 returns boolean
 language plpgsql
@@ -30,7 +30,7 @@ begin
 end
 $$;
 
--- Returns whether a job has ever begun a wait, or is a successor.
+-- Returns whether a job has ever opened a wait, or is a successor, which continues the workflow of an earlier job.
 create or replace function mdm._has_waited_or_continued(p_job_id bigint)
 returns boolean
 language sql
@@ -59,9 +59,10 @@ begin
 end
 $$;
 
--- Has resolve_waits check the jobs that wait for these, which have just ended.
--- Every way to end or delete a job calls this. It only inserts, so the members of a fan-out never wait for each other,
--- and nothing is decided before their ends have committed. Maintenance finds a wait for which it was not called.
+-- Adds events that make resolve_waits check the jobs that wait for p_job_ids, which have just ended.
+-- Every way to end or delete a job calls this function. It only inserts, so the members of a fan-out never wait for
+-- each other, and nothing is decided before their ends have committed. If the call was left out, maintenance finds the
+-- wait.
 create or replace function mdm._note_ends(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -82,9 +83,10 @@ begin
 end
 $$;
 
--- Returns a job if it has an idempotency key or is a successor, and otherwise no row.
--- An idempotency key leads to its job, and from there to the job's successors. So a wait can join those at any time.
--- Inlined.
+-- Returns a job's row if a new wait can join the job, because it has an idempotency key or is a successor. Otherwise
+-- returns no row.
+-- An idempotency key leads to its job, and from there to the job's successors. So a wait can join those jobs at any
+-- time. Inlined.
 create or replace function mdm._joinable_job(p_job_id bigint)
 returns setof mdm.aa_job
 language sql
@@ -97,11 +99,13 @@ as $$
     or (select true from mdm.aa_job_continuation c where c.job_id = j.id);
 $$;
 
--- Has resolve_waits check the waits for those of these jobs that a wait can join, in a second or once they stop
--- running.
--- A wait that joins an existing job may commit unseen by the transaction that ends the job. This event names the job,
--- so its waiters are looked up later, and it repeats for as long as the job is running.
--- Waits add it because a completion does no extra work. A pending job is not watched, so ending one adds it too.
+-- Adds an event for each of these jobs that a wait can join (see _joinable_job). The event makes resolve_waits check
+-- the waits for that job in a second, or once the job stops running.
+-- A wait that joins an existing job may commit unseen by the transaction that ends the job. The event names the job, so
+-- its waiters are looked up later, and the event repeats for as long as the job is running.
+--
+-- For a running job, the wait adds the event, so that a completion does no extra work. A pending job is not watched, so
+-- the calls that end a pending job add the event too.
 create or replace function mdm._watch_shared(p_job_ids bigint[])
 returns void
 language plpgsql
@@ -128,7 +132,8 @@ as $$
   select p_job.status::text = 'done' and p_job.idempotency_key is not null and p_job.last_error is not null;
 $$;
 
--- Returns the latest job in the workflow of a joinable job, or of the newer job that has superseded it.
+-- Returns the latest job in the workflow of a joinable job. If a newer job has superseded that job, returns the latest
+-- job in the newer job's workflow instead.
 -- Inlined.
 create or replace function mdm._latest_job_for(p_job_id bigint)
 returns table (id bigint, is_superseded boolean)
@@ -171,8 +176,8 @@ begin
 end
 $$;
 
--- Returns what _save_handover_outcomes has saved of a job. For a job that exists, that is NULL or no row.
--- Inlined.
+-- Returns the outcome that _save_handover_outcomes has saved for a deleted job that was the target of a handover.
+-- For a job that still exists, the result is NULLs or no row. Inlined.
 create or replace function mdm._outcome_of_deleted_target(p_job_id bigint)
 returns table (outcome jsonb, ended_at timestamptz)
 language sql
@@ -182,10 +187,10 @@ as $$
   select h.outcome, h.ended_at from mdm.aa_job_handover h where h.target_id = p_job_id limit 1;
 $$;
 
--- Returns the job that takes the place of a child in the waits for it, if there is one.
--- The one rule for which job a wait follows. If the child has continued, that is the latest job of its workflow. If
--- the child is superseded, the newer job does the work, so a workflow waits for that one and its successors instead. A
--- batch counts a superseded member as done. If the latest job has handed over to an existing job
+-- Returns the job that takes the place of a child in the waits for that child, or no row if there is none.
+-- This is the only place that decides which job a wait follows. If the child has continued, that is the latest job of
+-- its workflow. If the child is superseded, the newer job does the work, so a workflow waits for that job and its
+-- successors instead. A batch counts a superseded member as done. If the latest job has handed over to an existing job
 -- (waits/_handovers.sql), the wait follows that job, to which this rule then applies again. Inlined.
 create or replace function mdm._job_to_follow(p_child_id bigint)
 returns table (id bigint, is_for_batches boolean)
@@ -209,10 +214,11 @@ as $$
   where f.id <> p_child_id;
 $$;
 
--- Points the waits for these children at the jobs that _job_to_follow names. Returns for how many it did.
--- Claims call this, so it skips locked items. It may also race with the successor's own continue_job. Neither does
--- harm, because it is called again before a wait closes, and before a child is deleted. A wait that is about to close
--- passes its job as p_waiter_id, and then skips none of its items.
+-- Points the waits for these children at the jobs that _job_to_follow names. Returns the number of children whose waits
+-- it has changed.
+-- Claims call this function, so it skips locked items. It may also race with the successor's own continue_job. Neither
+-- does harm, because the function is called again before a wait closes, and before a child is deleted. A wait that is
+-- about to close passes its job as p_waiter_id, and none of that job's items is then skipped.
 create or replace function mdm._follow_successors(p_child_ids bigint[], p_waiter_id bigint)
 returns int
 language plpgsql

@@ -1,7 +1,8 @@
 -- Reports on lock keys and limits for monitoring, explain_job and check_job_invariants: which limits apply to a job,
 -- how full they are, and whether any is exceeded. Claims do not use these functions. They only read.
 
--- The lock key and limits of a job, in the order in which a claim checks them, and how many running jobs each allows.
+-- Returns the names of a job's lock key and concurrency limits, each with the number of running jobs that it allows.
+-- The rows come in the order in which a claim checks the limits.
 create or replace function mdm._limits_of(p_job mdm.aa_job)
 returns table (name text, max_running int)
 language plpgsql
@@ -26,7 +27,7 @@ begin
 end
 $$;
 
--- The kind or shared limit whose settings define p_limit, which is a name that _limits_of returns for this job.
+-- Returns the kind or shared limit whose settings define p_limit, which is a name from _limits_of for this job.
 create or replace function mdm._limit_owner(p_job mdm.aa_job, p_limit text)
 returns text
 language sql
@@ -36,7 +37,7 @@ as $$
   select case mdm._limit_scope(p_limit) when 'key' then p_job.job_kind else split_part(p_limit, ' ', -1) end;
 $$;
 
--- The jobs that occupy this job's lock key now, because they are running or their handlers have not stopped yet.
+-- Returns the jobs that occupy this job's lock key now, because they are running or their handlers have not stopped.
 create or replace function mdm._holders_of_lock_key(p_job mdm.aa_job)
 returns table (id bigint, job_kind text)
 language plpgsql
@@ -50,7 +51,7 @@ begin
 end
 $$;
 
--- How many running jobs count against p_limit, which is a name that _limits_of returns for this job.
+-- Returns how many running jobs count against p_limit, which is a name from _limits_of for this job.
 create or replace function mdm._count_running(p_job mdm.aa_job, p_limit text)
 returns int
 language plpgsql
@@ -70,10 +71,10 @@ begin
 end
 $$;
 
--- Running jobs that exceed their lock key or a limit.
--- Finds the lock keys and concurrency limits that have too many running jobs. To cover the concurrency limits, it takes
--- each tenant's most recently claimed job in each kind, and checks the limits of that job. The opposite fault, a job
--- that is blocked (parked) although it could run, is not reported, because the next sweep (_sweep.sql) wakes that job.
+-- Finds the lock keys and concurrency limits that have too many running jobs, and returns each fault with a job's ID.
+-- To cover the concurrency limits, the function takes each tenant's most recently claimed job in each kind, and checks
+-- the limits of that job. The opposite fault, a job that is blocked (parked) although it could run, is not reported,
+-- because the next sweep (_sweep.sql) wakes that job.
 create or replace function mdm._limit_violations()
 returns table (name text, job_id bigint)
 language plpgsql

@@ -4,8 +4,8 @@
 -- the runner has died, the periodic sweep (_sweep.sql) deletes the hold. Writes aa_job_hold and aa_job_wake_up.
 
 -- Adds a hold for each of these running jobs that has a lock key or limit.
--- Adds holds only for a live runner that has called sync_holds, and is therefore listed in aa_job_hold_runner. Any
--- other worker would never end its holds.
+-- Only a live runner that has called sync_holds, and is therefore listed in aa_job_hold_runner, gets holds. Any other
+-- worker would never end its holds.
 create or replace function mdm._add_holds(p_runner_id text, p_job_ids bigint[])
 returns void
 language plpgsql
@@ -29,11 +29,11 @@ begin
 end
 $$;
 
--- Deletes this runner's holds for p_lease_nos, and the holds of other runners that are not alive. Returns the IDs of
--- their jobs; NULL = none.
--- Deletes two sets of holds, skipping locked rows: those that the calling runner names, and all holds of other runners
--- that are not alive. It then requests wake-ups for the lock keys and tenant limits that have become free. It builds
--- those requests from the holds instead of calling _request_wake_ups, because the holds' jobs may have been deleted.
+-- Deletes the holds of p_runner_id for the leases in p_lease_nos, and all holds of other runners that are not alive.
+-- Returns the IDs of the holds' jobs, or NULL if it has deleted none.
+-- The function skips locked rows, and requests wake-ups for the lock keys and tenant limits that have become free. It
+-- builds those requests from the holds instead of calling _request_wake_ups, because the holds' jobs may have been
+-- deleted.
 create or replace function mdm._drop_holds(p_runner_id text, p_lease_nos bigint[])
 returns bigint[]
 language plpgsql

@@ -10,7 +10,7 @@
 -- A job whose key has no token is parked (_parking.sql) in the same queue as jobs that wait for the key to be free. The
 -- key's row of aa_job_lock also guards its bucket. These functions only read.
 
--- The name "<limit> <key>" of a lock key within a kind or shared limit; NULL without a key.
+-- Returns the name "<limit> <key>" of a lock key within a kind or shared limit, or NULL without a key.
 -- Inlined, like the next five.
 create or replace function mdm._name_with_key(p_name text, p_lock_key text)
 returns text
@@ -21,7 +21,7 @@ as $$
   select p_name || ' ' || p_lock_key;
 $$;
 
--- The kind or shared limit in a limit's name.
+-- Returns the kind or shared limit in a name of the form "<limit>" or "<limit> <key>".
 create or replace function mdm._owner_in_name(p_name text)
 returns text
 language sql
@@ -31,7 +31,7 @@ as $$
   select split_part(p_name, ' ', 1);
 $$;
 
--- The lock key in a limit's name; NULL = none.
+-- Returns the lock key in a name of the form "<limit> <key>", or NULL if the name has no key.
 create or replace function mdm._key_in_name(p_name text)
 returns text
 language sql
@@ -41,7 +41,7 @@ as $$
   select nullif(substr(p_name, length(split_part(p_name, ' ', 1)) + 2), '');
 $$;
 
--- The lock key of a bucket; NULL = none.
+-- Returns the lock key that a bucket belongs to, or NULL for the bucket of a tenant or of a whole limit.
 create or replace function mdm._key_of_bucket(p_bucket mdm.aa_job_bucket)
 returns text
 language sql
@@ -51,8 +51,9 @@ as $$
   select nullif(substr(p_bucket.name, length(mdm._tenant_limit(p_bucket.tenant_id, p_bucket.job_kind)) + 2), '');
 $$;
 
--- Whether a bucket is that of a lock key.
--- A key's bucket is named "tenant <tenant> <limit> <key>". This must stay the expression of ix_aa_job_bucket_unused.
+-- Returns whether a bucket belongs to a lock key.
+-- A key's bucket is named "tenant <tenant> <limit> <key>". The body must stay the expression of
+-- ix_aa_job_bucket_unused.
 create or replace function mdm._is_key_bucket(p_bucket mdm.aa_job_bucket)
 returns boolean
 language sql
@@ -62,7 +63,7 @@ as $$
   select p_bucket.name like '% % % %';
 $$;
 
--- The cool-downs of lock keys in a kind or shared limit that end after p_after, the latest first.
+-- Returns the cool-downs of lock keys in a kind or shared limit that end after p_after, the latest first.
 -- The scan goes backwards from the latest ends_at. So it finds the current cool-downs before it reaches the dead index
 -- entries of those that were replaced.
 create or replace function mdm._key_cool_downs(p_name text, p_after timestamptz)
@@ -79,10 +80,11 @@ as $$
   order by c.ends_at desc;
 $$;
 
--- A lock key in a limit, as a limit of its own; no row if the limit's keys have no buckets.
--- Returns no row if the limit has no rate per lock key, and none of its keys has cooled down lately. Whether there is a
--- row does not depend on which key is passed. So callers pass the empty key, which no job has, to ask whether any of
--- the limit's keys can have a bucket.
+-- Returns a lock key of p_limit, represented as a limit of its own. Returns no row if p_lock_key is NULL, or if the
+-- keys of p_limit have no buckets.
+-- The keys have buckets if p_limit has a rate per lock key, or if any of its keys has cooled down lately. That does not
+-- depend on which key is passed. So callers pass the empty key, which no job has, to ask whether any of the limit's
+-- keys can have a bucket.
 --
 -- Rejected: adding fields for lock keys to the type _limit. The previous release builds that type by casting a row with
 -- a fixed number of fields, so its claims would fail during an upgrade.
@@ -128,9 +130,9 @@ begin
 end
 $$;
 
--- Those of the kinds whose lock keys have buckets, which means that _limit_of_key returns a row for the kind's own
--- limit or for its shared limit; NULL = none.
--- Looks for cool-downs of keys once for each limit, however many of the kinds share that limit.
+-- Returns the names of the kinds in p_kinds whose lock keys have buckets, or NULL if there are none.
+-- For such a kind, _limit_of_key returns a row for its own limit or for its shared limit. This function looks for
+-- cool-downs of keys once for each limit, however many of the kinds share that limit.
 create or replace function mdm._kinds_with_key_buckets(p_kinds mdm.aa_job_kind[])
 returns text[]
 language plpgsql

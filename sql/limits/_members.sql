@@ -12,7 +12,7 @@
 -- queue for all members. A member without a free worker would stop the others, and a member with a large backlog would
 -- delay them for hours.
 
--- Whether a kind's own max_running and max_rate let another job start.
+-- Returns whether a kind's own max_running and max_rate let another job start.
 create or replace function mdm._has_own_room(p_job_kind text)
 returns boolean
 language plpgsql
@@ -27,7 +27,7 @@ begin
 end
 $$;
 
--- The members of a shared limit that are neither paused nor stopped by a limit of their own.
+-- Returns the members of a shared limit that are neither paused nor stopped by a limit of their own.
 -- Inlined.
 create or replace function mdm._unhindered_members(p_shared_limit text, p_now timestamptz)
 returns table (job_kind text)
@@ -42,8 +42,8 @@ as $$
     and ((k.max_running is null and k.max_rate is null and not k.has_cool_downs) or mdm._has_own_room(k.job_kind));
 $$;
 
--- The members of these shared limits whose jobs a live runner could start now, each with that runner's tenants (NULL =
--- all).
+-- Returns the members of these shared limits whose jobs a live runner could start now, each with the tenants that the
+-- runner serves (NULL = all).
 create or replace function mdm._served_members(p_shared_limits text[])
 returns table (shared_limit text, job_kind text, tenant_ids uuid[])
 language plpgsql
@@ -62,9 +62,10 @@ begin
 end
 $$;
 
--- For the tenants and shared limits of these jobs, the first waiting job of each member.
+-- Returns the first waiting job in each member's queue, for the tenants and shared limits of these jobs.
 -- When a job ends, the slot that it frees can also go to a job of another member, so the queues of all members have to
--- be checked. _next_for_tenants identifies a queue by one of its jobs, and this finds such a job in each queue.
+-- be checked. _next_for_tenants identifies a queue by one of its jobs, and this function finds such a job in each
+-- queue.
 create or replace function mdm._first_waiters_of_members(p_job_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -84,10 +85,10 @@ begin
 end
 $$;
 
--- Those of the waiting jobs that get the free slots of their tenants in their shared limits.
--- Narrows the jobs that could be woken down to one for each free slot that their tenant has in the shared limit. For
--- each job in p_ids, p_shared_frees has that number of slots at the same position. p_kinds are the kinds of the calling
--- claim, if a claim is calling.
+-- Chooses which of the waiting jobs in p_ids to wake, and returns them: one for each free slot that their tenant has in
+-- their shared limit.
+-- For each job in p_ids, p_shared_frees has that number of slots at the same position. p_kinds are the kinds of the
+-- calling claim, if a claim is calling.
 --
 --   - A job that is already woken keeps its slot if the claim serves its kind. Otherwise nothing shows that a worker
 --     will come for the job, so it is left out of the draw, and its slot can go to another job.
@@ -130,10 +131,10 @@ begin
 end
 $$;
 
--- Those of a claim's jobs for which their tenant has no slot left in their shared limit. p_kinds are the kinds that the
--- claim serves.
--- p_ids are jobs that have passed the check of their own kind's queue. For each, p_shared_frees has the number of free
--- slots of its tenant in the shared limit, at the same position. A tenant's jobs get those slots in claim order.
+-- Returns the jobs in p_ids for which their tenant has no slot left in their shared limit.
+-- p_ids are a claim's jobs that have passed the check of their own kind's queue. For each, p_shared_frees has the
+-- number of free slots of its tenant in the shared limit, at the same position. A tenant's jobs get those slots in
+-- claim order. p_kinds are the kinds that the claim serves.
 --
 -- A job that has not waited in a queue must leave some slots free: one for each member that only other runners serve,
 -- and whose first waiting job has been woken. Otherwise a runner that claims right after each of its completions would

@@ -8,10 +8,10 @@
 -- (_wake_up_requests.sql). The "sweep" periodically checks all limits, and finds the jobs for which there is no request
 -- (_sweep.sql). Writes aa_job and aa_job_wake_up.
 
--- Adds requests, so that a claim checks the lock keys and tenant limits of these jobs after this transaction has
--- committed.
--- Any change to a job that can make another job the next on a lock key or tenant limit must call this, while the
--- changed job still has that key. This function takes no lock. A job needs no request if it has no lock key and has
+-- Requests wake-ups for the lock keys and tenant limits of these jobs, so that a claim checks those limits after this
+-- transaction has committed.
+-- Any change to a job that can make another job the next on a lock key or tenant limit must call this function, while
+-- the changed job still has that key. The function takes no lock. A job needs no request if it has no lock key and has
 -- neither waited nor run under a limit. If the job's kind has joined a shared limit, the tenant has a queue in each
 -- kind of that limit, and each of those queues gets a request.
 create or replace function mdm._request_wake_ups(p_job_ids bigint[])
@@ -63,12 +63,14 @@ begin
 end
 $$;
 
--- Parks up to p_limit due jobs behind those that this claim has just parked for a tenant limit, and returns how many.
--- After a claim has parked jobs for a tenant limit, this parks that tenant's later due jobs of the same kind and
--- priority, which cannot get a slot either. It is a shortcut for fair kinds, in which the tenants take turns. A tenant
--- there may get only one job per turn. Without the shortcut, its backlog would be parked one job at a time, and in
--- every round of the claim one of those jobs would take up a position in the batch that another tenant could use. Jobs
--- with a lock key are left to _admit_jobs, because they may have to wait for the key instead.
+-- Parks more jobs of the tenants whose jobs a claim has just parked for a tenant limit (p_parked_ids). Parks at most
+-- p_limit jobs, and returns how many.
+-- These are the tenant's later due jobs of the same kind and priority, which cannot get a slot either. Jobs with a lock
+-- key are left to _admit_jobs, because they may have to wait for the key instead.
+--
+-- The function is a shortcut for fair kinds, in which the tenants take turns. A tenant there may get only one job per
+-- turn. Without the shortcut, its backlog would be parked one job at a time, and in every round of the claim one of
+-- those jobs would take up a position in the batch that another tenant could use.
 --
 -- If the kind has joined a shared limit and has neither a concurrency limit nor a max_rate_per_tenant of its own, the
 -- shared limit is taken to be the one that is full, although the cause may also be the tenant's own rate for the kind.
@@ -122,9 +124,10 @@ begin
 end
 $$;
 
--- Makes those of the jobs claimable that are parked for a limit of this scope, and returns how many.
--- Gives each job its original due time back, and so its position among the jobs of all kinds. Then notifies idle
--- runners. due_at and limited_by stay set, so the job also keeps its position in the limit's queue until it is claimed.
+-- Wakes the jobs in p_ids that are parked for a limit of this scope, notifies idle runners, and returns how many jobs
+-- it woke. Skips locked jobs.
+-- Each job gets its original due time back, and so its position among the jobs of all kinds. due_at and limited_by stay
+-- set, so the job also keeps its position in the limit's queue until it is claimed.
 create or replace function mdm._unpark_jobs(p_ids bigint[], p_scope text)
 returns int
 language plpgsql
@@ -155,11 +158,11 @@ begin
 end
 $$;
 
--- The jobs that are next for the lock keys of these jobs; NULL = none.
--- Lists the jobs that _next_jobs_of_key names for each key. A key that no job waits for is ruled out first, with one
--- index lookup. That lookup is omitted for a key with floors, which are starting points that let a scan skip dead index
--- entries (see floors/_floors.sql). Such a key has many dead entries, and the lookup would read them all. p_kinds and
--- p_tenant_ids are what the calling claim serves; see _is_kind_served.
+-- Returns the jobs that may take the lock keys of these jobs next, or NULL if there are none.
+-- _next_jobs_of_key names the jobs for each key. A key that no job waits for is ruled out first, with one index lookup.
+-- That lookup is omitted for a key with floors, which are starting points that let a scan skip dead index entries (see
+-- floors/_floors.sql). Such a key has many dead entries, and the lookup would read them all. p_kinds and p_tenant_ids
+-- are what the calling claim serves; see _is_kind_served.
 create or replace function mdm._next_for_keys(p_job_ids bigint[], p_kinds text[], p_tenant_ids uuid[])
 returns bigint[]
 language plpgsql
@@ -206,9 +209,9 @@ begin
 end
 $$;
 
--- A waiting job for each free slot in the tenant limits of these jobs; NULL = none.
--- For each tenant limit with n free slots, lists the waiting jobs in claim order, up to the nth that can really run
--- (last_to_run). A job cannot run if other jobs have filled its lock key while it waited. Such a job does not count
+-- Returns a waiting job for each free slot in the tenant limits of these jobs, or NULL if there is none.
+-- For a tenant limit with n free slots, the result has the waiting jobs in claim order, up to the nth that can really
+-- run (last_to_run). A job cannot run if other jobs have filled its lock key while it waited. Such a job does not count
 -- towards n, but it is listed and woken too, so that a claim parks it for the key instead.
 --
 -- Removing a limit can free millions of jobs. So one call lists about c_most_jobs at most, divided equally among the
@@ -267,10 +270,9 @@ end
 $$;
 
 -- Wakes the jobs that are next for the lock keys and limits of these jobs, whose attempts have just ended.
--- Called when attempts end, to pass their lock keys and slots on to the next jobs in the same transaction. This
--- function does not lock the limits, so it blocks no claim and no other completion. The price is that it can miss a job
--- that a claim is parking at the same moment, so it also leaves a request for a later claim to check those limits
--- again.
+-- The keys and slots are thus passed on in the transaction that frees them. This function does not lock the limits, so
+-- it blocks no claim and no other completion. The price is that it can miss a job that a claim is parking at the same
+-- moment, so it also leaves a request for a later claim to check those limits again.
 create or replace function mdm._wake_next(p_job_ids bigint[])
 returns void
 language plpgsql

@@ -9,8 +9,8 @@
 -- the key ends, the sweep wakes the next run. Writes aa_job_schedule_run.
 
 -- Returns the unfinished job of each run that keeps this lock key, or NULL if there is none.
--- The schedule's own columns add the runs that have no row: one that began while overlap was allowed, and one whose
--- wait was in flight during an upgrade.
+-- The schedule's last_job_id and replayed_job_id add the runs that have no row in aa_job_schedule_run: a run that began
+-- while overlap was allowed, and a run whose wait was in flight during an upgrade.
 create or replace function mdm._runs_keeping_key(p_tenant_id uuid, p_lock_key text)
 returns bigint[]
 language plpgsql
@@ -39,7 +39,7 @@ begin
 end
 $$;
 
--- Returns whether a job belongs to one of the runs from _runs_keeping_key, or descends from one.
+-- Returns whether a job belongs to one of these runs, or descends from one. p_run_ids comes from _runs_keeping_key.
 -- Closed waits count too, because a child goes on after its parent's timeout. UNION ends a cycle.
 create or replace function mdm._is_in_family(p_job_id bigint, p_run_ids bigint[])
 returns boolean
@@ -59,7 +59,7 @@ begin
 end
 $$;
 
--- Returns all the jobs for which _is_in_family is true.
+-- Returns the family of these runs: their own jobs and all descendants, for which _is_in_family is true.
 create or replace function mdm._family_of(p_run_ids bigint[])
 returns bigint[]
 language plpgsql
@@ -83,11 +83,11 @@ end
 $$;
 
 -- Returns each kind's first due jobs that may take a kept lock key, and their blocker under strict_order.
--- Repeats step 2 of _next_jobs_of_key as if the key had only the jobs of the family. That goes for strict_order too:
--- an older run that is held back must not block the run that it waits for.
+-- The function repeats step 2 of _next_jobs_of_key as if the key had only the jobs of the family. That goes for
+-- strict_order too: an older run that is held back must not block the run that it waits for.
 --
--- A run can have thousands of children, and a key thousands of replayed runs. So this searches the key's jobs if they
--- are few, and otherwise the family. A key with floors has many dead index entries, and is not searched.
+-- A run can have thousands of children, and a key thousands of replayed runs. So the function searches the key's jobs
+-- if they are few, and otherwise the family. A key with floors has many dead index entries, and is not searched.
 create or replace function mdm._candidates_in_family(
   p_tenant_id uuid,
   p_lock_key text,
@@ -144,7 +144,7 @@ end
 $$;
 
 -- Returns whether a job with the lock key of a schedule descends from a run that keeps that key.
--- A parent's item names the latest job of its child.
+-- The search starts at the latest job of the job's workflow, because a parent's wait item names that job as its child.
 create or replace function mdm._descends_from_run(p_job mdm.aa_job)
 returns boolean
 language plpgsql
@@ -162,9 +162,10 @@ begin
 end
 $$;
 
--- Returns whether the workflow of a job with the lock key of a schedule began in another kind.
--- An application may give the key to other work, which must not stop the schedule for as long as it waits. The
--- idempotency key identifies a run from before the schedule's kind was changed.
+-- Returns whether a job has the lock key of a schedule without being one of its runs, because the job's workflow began
+-- in another kind than the schedule's.
+-- An application may give the key to other work, which must not stop the schedule for as long as that work waits. A run
+-- from before the schedule's kind was changed still counts as a run, and is recognized by its idempotency key.
 create or replace function mdm._only_shares_schedule_key(p_job mdm.aa_job)
 returns boolean
 language plpgsql
@@ -181,8 +182,9 @@ begin
 end
 $$;
 
--- Lets the run of a locked job, which has waited or continued, keep the lock key of its schedule.
--- Each new row clears away a few rows of runs that have ended.
+-- Records in aa_job_schedule_run that the run of a locked job keeps the lock key of its schedule. The job has waited or
+-- continued.
+-- Whenever the function inserts a row, it also deletes a few rows of runs that have ended.
 create or replace function mdm._keep_schedule_key(p_job mdm.aa_job)
 returns void
 language plpgsql

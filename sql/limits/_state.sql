@@ -2,8 +2,8 @@
 -- waiting under them, and how many slots are free. A slot is the capacity for one running job. Running jobs are counted
 -- each time, so there is no counter that a crash could leave wrong. These functions only read.
 
--- The first p_count jobs that wait for a tenant limit or lock key, in claim order.
--- Reads a limit's "queue", the jobs that wait for it. The queue includes the parked jobs, which are hidden from claims
+-- Returns the first p_count jobs that wait for a tenant limit or lock key, in claim order.
+-- The jobs that wait for a limit are its "queue". The queue includes the parked jobs, which are hidden from claims
 -- (_parking.sql), and those that have been woken but not claimed yet, so a woken job keeps its position. While an old
 -- snapshot keeps dead index entries from being removed, the scan starts at the limit's floors to skip them
 -- (floors/_floors.sql). Inlined.
@@ -31,7 +31,7 @@ as $$
   limit p_count;
 $$;
 
--- The first job in a tenant's queue of each of these kinds.
+-- Returns a tenant's first waiting job in each of these kinds.
 -- Inlined.
 create or replace function mdm._first_waiting_jobs(p_tenant_id uuid, p_job_kinds text[])
 returns table (id bigint)
@@ -44,9 +44,10 @@ as $$
   cross join lateral mdm._waiting_jobs(mdm._tenant_limit(p_tenant_id, k.job_kind), 1) w;
 $$;
 
--- One row for each running job of a kind, and for each hold that has outlasted its lease.
--- Includes the jobs that row-level security hides from a login that is restricted to some tenants, because they count
--- against the kind's limit too. A "hold" stands for a job that has ended while its handler still runs (_holds.sql).
+-- Returns the tenant of each running job of a kind, and of each of the kind's holds that has outlasted its lease.
+-- The result includes the jobs that row-level security hides from a login that is restricted to some tenants, because
+-- they count against the kind's limit too. A "hold" stands for a job that has ended while its handler still runs
+-- (_holds.sql).
 create or replace function mdm._running_jobs(p_job_kind text)
 returns table (tenant_id uuid)
 language plpgsql
@@ -74,10 +75,10 @@ begin
 end
 $$;
 
--- How many jobs of this kind a tenant may run at once; NULL = no limit.
--- Returns the concurrency limit that is set for this tenant, or else the kind's max_running_per_tenant. NULL means that
--- callers need not check the tenant at all. In two cases they must check it although it has no concurrency limit, so
--- the result is _unlimited() instead of NULL:
+-- Returns how many jobs of a kind a tenant may run at once: the limit that is set for this tenant, or else the kind's
+-- max_running_per_tenant.
+-- NULL means that there is no limit, and that callers need not check the tenant at all. In two cases they must check
+-- the tenant although it has no concurrency limit, so the result is _unlimited() instead of NULL:
 --   - The job still waits for a tenant limit that has since been removed, and has to be woken.
 --   - A rate, a shared limit or a cool-down may apply to the tenant. Jobs that wait for those are parked under the same
 --     name as jobs that wait for the tenant's concurrency limit.
@@ -95,7 +96,7 @@ as $$
     end);
 $$;
 
--- How many of a tenant's jobs a limit lets run at once; NULL = any number.
+-- Returns how many of a tenant's jobs a limit lets run at once, or NULL for any number.
 -- Inlined.
 create or replace function mdm._max_running_of_tenant(p_limit mdm._limit, p_tenant_id uuid)
 returns int
@@ -106,13 +107,11 @@ as $$
   select coalesce((p_limit.tenant_max_running ->> p_tenant_id::text)::int, p_limit.max_running_per_tenant);
 $$;
 
--- Groups these jobs by tenant and kind, and counts the free slots of each group. shared_free is NULL unless a shared
--- limit restricts the tenant.
--- Groups jobs by their queue, which is that of their tenant and kind, and counts the free slots of each queue. Under
--- one limit, a tenant's free slots are the number of jobs that it may run at once minus its running jobs, but no more
--- than the tokens that its rate has left. A kind can be under two limits, its own and a shared one, and "free" is the
--- smaller of the two results. shared_free is the result for the shared limit alone: the tenant's queues in all kinds of
--- that limit have that many slots among them.
+-- Groups these jobs by their queue, which is that of their tenant and kind, and returns each queue with its free slots.
+-- Under one limit, a tenant's free slots are the number of jobs that it may run at once minus its running jobs, but no
+-- more than the tokens that its rate has left. A kind can be under two limits, its own and a shared one, and "free" is
+-- the smaller of the two results. shared_free is the result for the shared limit alone: the tenant's queues in all
+-- kinds of that limit have that many slots among them. shared_free is NULL unless a shared limit restricts the tenant.
 --
 -- Jobs without a tenant limit are left out of the result. The running jobs of each limit are read once, and counted for
 -- all its tenants together.
@@ -170,7 +169,7 @@ begin
 end
 $$;
 
--- How many more jobs a limit's max_running, max_rate and cool-down allow now; NULL = any number.
+-- Returns how many more jobs a limit's max_running, max_rate and cool-down allow now, or NULL for any number.
 create or replace function mdm._free_kind_slots(p_limit mdm._limit)
 returns bigint
 language plpgsql
@@ -191,11 +190,13 @@ begin
 end
 $$;
 
--- Returns the lock keys and tenant limits of these jobs as three parallel arrays: the job, the limit's name, and its
--- row of aa_job_lock. Also returns whether any job has a lock key, whether any has a tenant limit, those of the jobs'
--- kinds that have max_running, and the jobs' shared limits. The arrays are NULL or empty if there is nothing to list.
--- Lists the limits of a batch in one statement, so that callers can take all the locks at once and skip the checks that
--- no job needs. A job that has both a lock key and a tenant limit appears twice in the arrays.
+-- Returns the lock keys and tenant limits of these jobs as three parallel arrays: the job, the limit's name, and the
+-- limit's row of aa_job_lock.
+-- A job that has both a lock key and a tenant limit appears twice in the arrays.
+--
+-- The function also returns whether any job has a lock key, whether any has a tenant limit, those of the jobs' kinds
+-- that have max_running, and the jobs' shared limits. An array is NULL or empty if there is nothing to list. All of
+-- that takes one statement, and lets callers take all the locks at once and skip the checks that no job needs.
 create or replace function mdm._limits_to_lock(
   p_ids bigint[],
   out o_ids bigint[],

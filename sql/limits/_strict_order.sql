@@ -9,7 +9,7 @@
 -- Rejected: relying on the usual claim order to keep these jobs in sequence. That order goes by available_at, which
 -- every retry and snooze changes.
 
--- The kinds with strict_order; NULL = none.
+-- Returns the kinds that have strict_order, or NULL if there are none.
 create or replace function mdm._strict_kinds()
 returns text[]
 language plpgsql
@@ -21,7 +21,7 @@ begin
 end
 $$;
 
--- Whether this job of a kind with strict_order is dead, and keeps the later jobs of its lock key waiting.
+-- Returns whether a job is dead and keeps the later jobs of its lock key waiting. Its kind must have strict_order.
 -- A dead job blocks its key because an operator may still replay it. The exception is a dead job whose idempotency key
 -- has since been used by a newer job: the dead job cannot be replayed, so nothing waits for it. Inlined.
 create or replace function mdm._is_dead_blocker(p_job mdm.aa_job)
@@ -36,7 +36,7 @@ as $$
       or (mdm._newest_of_key(p_job.tenant_id, p_job.job_kind, p_job.idempotency_key)).o_key_no = p_job.key_no);
 $$;
 
--- Whether a job is the callback of a batch that still has pending or running jobs.
+-- Returns whether a job is the callback of a batch that still has pending or running jobs.
 -- The "members" here are the jobs of a batch, for which the batch's callback waits (see waits/).
 create or replace function mdm._has_unfinished_members(p_job_id bigint)
 returns boolean
@@ -60,11 +60,12 @@ begin
 end
 $$;
 
--- Whether this pending, running or dead job of a kind with strict_order keeps later jobs waiting.
--- Every pending, running or dead job of a strict kind can be the blocker, with two exceptions. A dead job does not
--- block if it cannot be replayed. A batch's callback does not block while the batch has unfinished jobs. The callback
--- has a lower ID than those jobs, so if they shared its lock key, they would wait for the callback, and the callback
--- for them, forever. A workflow that is waiting does block, because it has already begun its work. Inlined.
+-- Returns whether a job can be the blocker of its lock key. The job must be pending, running or dead, and its kind must
+-- have strict_order.
+-- Every such job can block, with two exceptions. A dead job does not block if it cannot be replayed. A batch's callback
+-- does not block while the batch has unfinished jobs. The callback has a lower ID than those jobs, so if they shared
+-- its lock key, they would wait for the callback, and the callback for them, forever. A workflow that is waiting does
+-- block, because it has already begun its work. Inlined.
 create or replace function mdm._may_block(p_job mdm.aa_job)
 returns boolean
 language sql
@@ -79,10 +80,10 @@ as $$
   end;
 $$;
 
--- The blocker of a lock key (NULL if it has none), and its due time if it is pending. p_kinds and p_first_ids are the
--- result of _kinds_of_key.
--- Finds the oldest job that may block in each strict kind on the key, and returns the one with the lowest ID. That
--- takes one index probe for each such kind, however many jobs wait.
+-- Returns the blocker of a lock key (NULL if the key has none), and the blocker's due time if it is pending.
+-- The function finds the oldest job that may block in each strict kind on the key, and takes the one with the lowest
+-- ID. That costs one index probe for each such kind, however many jobs wait. p_kinds and p_first_ids are the result of
+-- _kinds_of_key.
 create or replace function mdm._first_strict_job(
   p_tenant_id uuid,
   p_lock_key text,
@@ -115,7 +116,7 @@ begin
 end
 $$;
 
--- The first p_limit (NULL = all) dead jobs of a kind with strict_order that block their lock key.
+-- Returns the first p_limit (NULL = all) dead jobs of a kind with strict_order that block their lock key.
 create or replace function mdm._dead_blockers(p_job_kind text, p_limit int)
 returns table (id bigint, tenant_id uuid, lock_key text)
 language plpgsql

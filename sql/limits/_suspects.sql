@@ -8,7 +8,7 @@
 -- wakes it. The periodic sweep (_sweep.sql) only sets available_at back to the due time. That gives the job its old
 -- position in the claim order, or ends the postponement early. Writes aa_job.
 
--- The limited_by of a job that is postponed after crashes.
+-- Returns the limited_by of a job that is postponed after crashes.
 -- Inlined.
 create or replace function mdm._suspects_queue()
 returns text
@@ -19,7 +19,7 @@ as $$
   select 'suspects'::text;
 $$;
 
--- The suspects that are postponed, or woken and not yet claimed.
+-- Returns the suspects that are postponed, or woken and not yet claimed.
 -- Inlined. The ORDER BY makes the planner use ix_aa_job_waiting.
 create or replace function mdm._queued_suspects()
 returns table (id bigint, job_kind text, tenant_id uuid, available_at timestamptz)
@@ -55,7 +55,7 @@ begin
 end
 $$;
 
--- The jobs of a worker that have been in several crashes.
+-- Returns the running jobs of a worker that have been in several crashes.
 create or replace function mdm._running_suspects(p_worker_id text)
 returns setof mdm.aa_job
 language plpgsql
@@ -73,9 +73,9 @@ end
 $$;
 
 -- Wakes the postponed suspects that the calling claim may start, and returns how many.
--- Wakes the suspects whose postponement has ended. If the calling worker is not running any suspect, it need not wait
--- for that: the next suspect of each of its kinds is woken at once. So short jobs are hardly delayed, and a worker that
--- exits after an empty claim leaves no suspect behind.
+-- These are the suspects of the claim's kinds and tenants whose postponement has ended. If the calling worker is not
+-- running any suspect, it need not wait that long: the next suspect of each of its kinds is woken at once. So short
+-- jobs are hardly delayed, and a worker that exits after an empty claim leaves no suspect behind.
 create or replace function mdm._wake_suspects(p_worker_id text, p_kinds text[], p_tenant_ids uuid[])
 returns int
 language plpgsql

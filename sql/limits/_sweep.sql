@@ -17,8 +17,8 @@
 -- mdm.sweep_is_slow says whether its last sweep was slow, and mdm.sweep_seconds how long that took. After a slow piece
 -- there is also a "shared pause", which is stored in aa_job_sweep and applies to all sessions of the binding.
 
--- The upper bound for a pause between sweeps. A pause that ends further in the future means that the clock was set
--- back, and is ignored.
+-- Returns the upper bound for a pause between sweeps.
+-- A pause that ends further in the future means that the clock was set back, and is ignored.
 create or replace function mdm._longest_sweep_pause()
 returns interval
 language sql
@@ -28,8 +28,8 @@ as $$
   select interval '10 seconds';
 $$;
 
--- The longest pause after a piece that took up to a tenth of a second. During a shared pause, sessions still serve
--- requests for wake-ups at this interval.
+-- Returns the longest pause that follows a piece of the sweep if the piece took up to a tenth of a second.
+-- During a shared pause, sessions still serve requests for wake-ups at this interval.
 create or replace function mdm._usual_sweep_pause()
 returns interval
 language sql
@@ -39,7 +39,7 @@ as $$
   select interval '0.5 seconds';
 $$;
 
--- Whether this session's pause between sweeps ended at least p_overdue_by ago.
+-- Returns whether this session's pause between sweeps ended at least p_overdue_by ago.
 create or replace function mdm._is_sweep_due(p_overdue_by interval)
 returns boolean
 language sql
@@ -48,7 +48,7 @@ as $$
     between -p_overdue_by and mdm._longest_sweep_pause()) is not true;
 $$;
 
--- Whether the caller wants a sweep whatever it costs.
+-- Returns whether the caller has set mdm.sweep to "always", to ask for a sweep whatever it costs.
 create or replace function mdm._is_sweep_forced()
 returns boolean
 language sql
@@ -58,10 +58,10 @@ as $$
   select current_setting('mdm.sweep', true) is not distinct from 'always';
 $$;
 
--- Whether a claim that has found no job sweeps.
--- A claim that found no job sweeps if the session's pause is over, or if the caller has forced a sweep. If the caller
--- does not keep polling, the claim sweeps even during the pause, unless sweeps are slow. The reason is that such a
--- caller may take an empty claim as the end of its work, and would leave parked jobs behind.
+-- Returns whether a claim that has found no job should sweep.
+-- The claim sweeps if the session's pause is over, or if the caller has forced a sweep. If the caller does not keep
+-- polling, the claim sweeps even during the pause, unless sweeps are slow. The reason is that such a caller may take an
+-- empty claim as the end of its work, and would leave parked jobs behind.
 create or replace function mdm._should_empty_claim_sweep(p_keeps_polling boolean)
 returns boolean
 language plpgsql
@@ -85,7 +85,7 @@ end
 $$;
 
 -- Stores when and where the sessions of a binding (0 = all tenants) sweep next.
--- Replaces the binding's row of aa_job_sweep with a delete and an insert, because an update would wait for another
+-- The binding's row of aa_job_sweep is replaced with a delete and an insert, because an update would wait for another
 -- sweep's transaction. Readers take the latest row.
 create or replace function mdm._store_sweep_position(p_binding bigint, p_paused_until timestamptz, p_resume_after text)
 returns void
@@ -105,7 +105,7 @@ exception
 end
 $$;
 
--- The latest row of aa_job_sweep for a binding.
+-- Returns when and where the sessions of a binding sweep next: its latest row of aa_job_sweep, or NULL if it has none.
 create or replace function mdm._sweep_position(p_binding bigint)
 returns mdm.aa_job_sweep
 language plpgsql
@@ -123,12 +123,12 @@ begin
 end
 $$;
 
--- Starts the pause after a piece that took p_duration. After a slow piece, or one of a large sweep (p_is_large), stores
--- the pause and the position in aa_job_sweep for all sessions of the binding.
--- Starts the pause after a piece. The pause is 100 times the piece's duration up to half a second, or five times the
--- duration if that is longer, and never exceeds _longest_sweep_pause. So fast sweeps take about 1% of a session's time,
--- and slow ones about a sixth. The pause after a slow or large piece is stored in aa_job_sweep, where it applies to all
--- sessions of the binding, so that the total cost does not grow with the number of workers.
+-- Starts the pause after a piece of the sweep that took p_duration.
+-- The pause is 100 times the piece's duration up to half a second, or five times the duration if that is longer, and
+-- never exceeds _longest_sweep_pause. So fast sweeps take about 1% of a session's time, and slow ones about a sixth.
+--
+-- After a slow piece, or a piece of a large sweep (p_is_large), the pause and the position are stored in aa_job_sweep.
+-- There they apply to all sessions of the binding, so that the total cost does not grow with the number of workers.
 create or replace function mdm._pause_sweeps(
   p_duration interval,
   p_is_large boolean,
@@ -157,12 +157,14 @@ begin
 end
 $$;
 
--- Returns where the next piece starts, and whether this session may do it. It may not during a shared pause, or while
--- another session is doing that piece.
--- Reads the shared pause and position from aa_job_sweep, and tries to lock that row once the pause is over. Runners
--- that received the same notification claim at the same moment, and the lock lets only one of them do the next piece.
--- If the pause ended more than c_grace ago, a session may sweep without the lock. Otherwise a claim that has the lock,
--- and whose transaction stays open, would stop all sweeps.
+-- Tries to reserve the next piece of the sweep for this session. Returns whether the session may do that piece, and
+-- where the piece starts.
+-- The session may not sweep during a shared pause, or while another session is doing the piece.
+--
+-- The function reads the shared pause and position from aa_job_sweep, and tries to lock that row once the pause is
+-- over. Runners that received the same notification claim at the same moment, and the lock lets only one of them do the
+-- next piece. If the pause ended more than c_grace ago, a session may sweep without the lock. Otherwise a claim that
+-- has the lock, and whose transaction stays open, would stop all sweeps.
 --
 -- A bound login also observes the pause of the logins that see all tenants (binding 0), because their sweeps cover its
 -- jobs too.
@@ -193,16 +195,18 @@ begin
 end
 $$;
 
--- Ends delays of throttled jobs, drops holds, and wakes suspects and parked jobs. o_changes counts them all, and is
--- NULL after an error. o_visited counts the lock keys and tenant limits that were checked. o_resume_after is where to
--- continue, or NULL at the end.
--- First does three other tasks. It ends the delays of throttled jobs that have let others go first
+-- Does one piece of the sweep: wakes the parked jobs that may run, for as many limits as p_deadline allows.
+-- The function first does three other tasks. It ends the delays of throttled jobs that have let others go first
 -- (_throttling_delays.sql), frees the keys and slots that dead runners still hold (_holds.sql), and wakes the jobs that
 -- were postponed after crashes (_suspects.sql).
 --
--- Then checks batches of lock keys and tenant limits, from p_after on, until there are no more or p_deadline has
+-- It then checks batches of lock keys and tenant limits, from p_after on, until there are no more or p_deadline has
 -- passed. The first batch is always done, so that every piece makes progress. An error undoes the piece, and is
 -- recorded for the health view.
+--
+--   o_changes       The number of delays ended, holds dropped and jobs woken; NULL after an error.
+--   o_visited       The number of lock keys and tenant limits that were checked.
+--   o_resume_after  Where to continue; NULL at the end of the sweep.
 create or replace function mdm._sweep_piece(
   p_worker_id text,
   p_kinds text[],
@@ -255,14 +259,13 @@ exception
 end
 $$;
 
--- Starts the pause after a cancelled sweep. p_flagged is the odd value of mdm.aa_job_sweep_cancels.
--- Pauses the sweeps of all sessions after a sweep was cancelled, as by a statement_timeout. From the third cancel in a
--- row on, it also records an error. The first claim after a cancel calls this instead of sweeping, so that it is not
--- cancelled too, and can return its jobs.
+-- Pauses the sweeps of all sessions until p_until, after a sweep was cancelled, as by a statement_timeout.
+-- From the third cancel in a row on, the function also records an error. The first claim after a cancel calls this
+-- function instead of sweeping, so that the claim is not cancelled too, and can return its jobs.
 --
 -- A cancelled transaction is rolled back, so it can leave a trace only in a sequence, aa_job_sweep_cancels. A cancel
--- makes the sequence's value odd, and this function raises it to the next even number. Half of that number is the count
--- of cancels in a row. A successful sweep resets the value to 0.
+-- makes the sequence's value odd. The caller passes that value as p_flagged, and this function raises it to the next
+-- even number. Half of that number is the count of cancels in a row. A successful sweep resets the value to 0.
 create or replace function mdm._pause_cancelled_sweeps(p_flagged bigint, p_until timestamptz)
 returns void
 language plpgsql
@@ -287,10 +290,9 @@ begin
 end
 $$;
 
--- Does the next piece of a sweep, or a whole sweep. Returns the number of changes as _sweep_piece counts them (NULL
--- after an error), and whether it has swept at all.
--- Normally does one piece, and then starts the next pause. It does nothing if sweeps are paused, or if another session
--- is doing that piece.
+-- Does the next piece of a sweep, or a whole sweep, and then starts the next pause. Returns the number of changes as
+-- _sweep_piece counts them (NULL after an error), and whether it has swept at all.
+-- Normally the function does one piece, or nothing if sweeps are paused or another session is doing that piece.
 --
 -- With p_is_whole, which is for a worker that is about to exit, it ignores the pause and the usual time limit. It
 -- finishes the sweep in progress. If that sweep had begun earlier, it then does another from the first limit on, so
@@ -340,13 +342,14 @@ begin
 end
 $$;
 
--- Serves requests for wake-ups, and does the next piece of a sweep, or a whole sweep (p_is_whole): drops the holds of
--- runners that are not alive, and wakes the jobs that may run. Returns the number of changes: delays of throttled jobs
--- ended, holds dropped and jobs woken. The other arguments are those of the calling claim.
--- Serves the requests for wake-ups, and then goes on with the sweep. The shared pause does not apply to requests,
--- because more workers produce more requests, and so must also serve more. If requests are left when the time is up,
--- the session's next claim goes on with them. The time limit for requests counts from the start of the statement,
--- because one claim can call this function several times.
+-- Wakes the jobs that may run: serves the requests for wake-ups, and then does the next piece of a sweep, or a whole
+-- sweep (p_is_whole). Returns the number of changes: jobs woken, holds of dead runners dropped, and delays of throttled
+-- jobs ended.
+-- p_worker_id, p_kinds and p_tenant_ids are those of the calling claim.
+--
+-- The shared pause does not apply to requests, because more workers produce more requests, and so must also serve more.
+-- If requests are left when the time is up, the session's next claim goes on with them. The time limit for requests
+-- counts from the start of the statement, because one claim can call this function several times.
 create or replace function mdm._sweep(p_worker_id text, p_kinds text[], p_tenant_ids uuid[], p_is_whole boolean)
 returns int
 language plpgsql

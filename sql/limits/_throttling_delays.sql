@@ -3,7 +3,7 @@
 -- those delays. The table aa_job_refusal has a row for each throttled job, which describes the last time that it was
 -- throttled. Writes aa_job and aa_job_refusal.
 
--- The rows of aa_job_refusal for a kind's throttled jobs that are still waiting for a delay of their own to end.
+-- Returns the rows of aa_job_refusal for a kind's throttled jobs that are still waiting for their own delay to end.
 -- A delay counts only while the job's available_at still equals the end of the delay. So it is void once anything else,
 -- such as run_job_now, has changed that time. Inlined, like the next.
 create or replace function mdm._throttling_delays(p_job_kind text, p_now timestamptz)
@@ -19,8 +19,8 @@ as $$
     and (select j.status = 'pending' and j.available_at = r.delayed_until from mdm.aa_job j where j.id = r.job_id);
 $$;
 
--- The jobs of a kind or shared limit that succeeded after p_since: the latest 1,000 of each kind. is_last_sampled marks
--- a kind's 1,000th job, before which there may be more.
+-- Returns the jobs of a kind or shared limit that succeeded after p_since: the latest 1,000 of each kind.
+-- is_last_sampled marks a kind's 1,000th job, before which there may be more.
 create or replace function mdm._recently_done_jobs(p_limit_name text, p_since timestamptz)
 returns table (tenant_id uuid, lock_key text, claimed_at timestamptz, is_last_sampled boolean)
 language sql
@@ -72,11 +72,11 @@ begin
 end
 $$;
 
--- Ends the delays of throttled jobs that stand aside, if another job has succeeded since. Returns how many.
+-- Ends the delays of throttled jobs that stand aside, once another job has succeeded. Returns how many delays it ended.
 -- A job "stands aside" when it is unclear whether the provider throttles only this job or all jobs: it is delayed so
--- that other jobs get a try. This function ends its delay once another job has succeeded within the scope of its
--- cool-down: the whole limit, a tenant or a lock key. That other job must have been claimed after the throttling,
--- because a job that was claimed earlier says nothing about the provider's state since then.
+-- that other jobs get a try. The other job must have succeeded within the scope of the throttled job's cool-down: the
+-- whole limit, a tenant or a lock key. It must also have been claimed after the throttling, because a job that was
+-- claimed earlier says nothing about the provider's state since then.
 --
 -- The periodic sweep (_sweep.sql) calls this function, so that completing a job costs nothing extra.
 create or replace function mdm._end_standing_aside()
@@ -117,11 +117,10 @@ begin
 end
 $$;
 
--- When the next delay of a throttled job of this kind and these tenants (NULL = all) ends, if that is within two
--- minutes.
+-- Returns when the next delay of a throttled job of this kind and these tenants (NULL = all) ends. Returns no row
+-- unless that is within two minutes.
 -- A claim reports when its next job will be due, and a runner with --drain waits for that time before it exits. The
--- runner should wait for a job that merely happened to be throttled twice, but not for a delay of hours. So only delays
--- that end within two minutes are reported.
+-- runner should wait for a job that merely happened to be throttled twice, but not for a delay of hours.
 create or replace function mdm._next_throttled_job_due(p_job_kind text, p_tenant_ids uuid[], p_now timestamptz)
 returns table (due_at timestamptz)
 language sql

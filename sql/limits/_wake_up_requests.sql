@@ -17,7 +17,7 @@
 -- stayed open, it would stop all other keys that hash to the same lock. Also rejected: keeping a list of recently
 -- changed keys in the session. That list is lost behind a connection pooler, and misses a change that commits late.
 
--- The latest row of aa_job_wake_up_scan for a binding.
+-- Returns where a binding's last complete scan for requests ended: its latest row of aa_job_wake_up_scan, or NULL.
 -- A scan for requests normally starts at the oldest, which is slow in two cases. While an old snapshot is open, as
 -- during a backup, the requests that were served stay behind as dead index entries. And a login that row-level security
 -- restricts to a set of tenants (its "binding") has to read past the requests of other tenants, which pile up if those
@@ -87,13 +87,13 @@ begin
 end
 $$;
 
--- Deletes a batch of requests, starting at p_scan (NULL = the oldest) and skipping locked ones. Returns whether more
--- may be left. Each requested lock key or tenant limit that may have a job to wake is returned as the ID of one of its
--- jobs.
--- Deletes the oldest requests, and finds a waiting job for each limit that they name. Most of those limits have no
--- waiting job, and finding that out costs one index lookup. A login that is restricted to some tenants takes only their
--- requests, because it can wake no other jobs. No transaction takes its own requests, because those have to be checked
--- after its commit. p_is_held says whether an old snapshot is open.
+-- Deletes a batch of the oldest requests, and returns one job to represent each requested lock key or tenant limit that
+-- may have a job to wake. Also returns whether more requests may be left.
+-- The scan starts at p_scan (NULL = the oldest request), and skips locked rows. p_is_held says whether an old snapshot
+-- is open. Most of the requested limits have no waiting job, and finding that out costs one index lookup.
+--
+-- A login that is restricted to some tenants takes only their requests, because it can wake no other jobs. No
+-- transaction takes its own requests, because those have to be checked after its commit.
 create or replace function mdm._take_wake_ups(
   p_scan mdm.aa_job_wake_up_scan,
   p_is_held boolean,
@@ -147,7 +147,7 @@ begin
 end
 $$;
 
--- Those of the jobs that are parked for a limit of this scope.
+-- Returns the jobs in p_ids that are parked for a limit of this scope.
 create or replace function mdm._still_parked(p_ids bigint[], p_scope text)
 returns bigint[]
 language plpgsql
@@ -165,11 +165,13 @@ end
 $$;
 
 -- Wakes the jobs that are next for the requested lock keys and tenant limits. Returns how many it woke, and whether
--- requests remain that the next claim should serve at once. p_kinds and p_tenant_ids are those of the calling claim.
--- Serves batches of requests until there are no more or p_deadline has passed. If a job to wake is locked, its limit
--- gets a new request, because the transaction that has the lock may end without changing the job, and would then leave
--- no request. In that case o_has_more is false, because the caller would otherwise keep retrying for as long as the job
--- is locked. An error undoes the work, and is recorded for the health view.
+-- requests remain that the next claim should serve at once.
+-- The function serves batches of requests until there are no more or p_deadline has passed. p_kinds and p_tenant_ids
+-- are those of the calling claim. An error undoes the work, and is recorded for the health view.
+--
+-- If a job to wake is locked, its limit gets a new request, because the transaction that has the lock may end without
+-- changing the job, and would then leave no request. In that case o_has_more is false, because the caller would
+-- otherwise keep retrying for as long as the job is locked.
 create or replace function mdm._serve_wake_ups(
   p_binding bigint,
   p_kinds text[],
