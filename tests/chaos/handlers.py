@@ -84,6 +84,8 @@ def timed(job: Job, ctx: Context) -> None:
 def provider(job: Job, ctx: Context) -> None:
     """Note the tenant, shop, start and end of a call. The first call is refused if the payload has a delay."""
     began = time()
+    (MARKS / f"calling-{job.id}").touch()
+    stand("provider")
     sleep(0.05)
     with (MARKS / "calls").open("a") as file:
         file.write(f"{job.tenant_id} {job.payload.get('shop', '-')} {began} {time()}\n")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import accumulate
+from contextlib import suppress
+from itertools import accumulate, cycle, islice
 from time import sleep
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -55,6 +56,7 @@ def run(world: World, conn: Connection) -> None:
     first, second = KINDS
     runners = [world.runner(kinds, "--concurrency", "4") for kinds in ([first, second], [first], [second])]
     eventually(lambda: all(runner.events("runner_started") for runner in runners))
+    _fill_lock_key(world, conn, tenants[0])
     with conn.transaction():
         for number in range((4 if world.quick else 12) * PER_SECOND):
             key = ("account", None, SHOPS[1 + number // 6 % 2])[number % TENANTS]
@@ -84,6 +86,22 @@ def run(world: World, conn: Connection) -> None:
     for runner in runners:
         runner.close()
     _judge_calls(world, tenants)
+
+
+def _fill_lock_key(world: World, conn: Connection, tenant: UUID) -> None:
+    """Hold the calls of a lock key until all its slots are taken, and offer it one more job meanwhile.
+
+    The key's rate spaces the later calls further apart than they last, so those overlap only by chance.
+    """
+    hold = world.marks / "hold-provider"
+    hold.touch()
+    for kind in islice(cycle(KINDS), RUNNING_PER_KEY + 1):
+        enqueue(conn, kind, {"shop": "account"}, tenant_id=tenant, lock_key="account")
+    with suppress(AssertionError):  # _judge_calls reports it
+        eventually(lambda: len(list(world.marks.glob("calling-*"))) >= RUNNING_PER_KEY, seconds=30)
+    sleep(0.5)  # in which the last job must not start
+    hold.unlink()
+    eventually(lambda: value(conn, UNFINISHED, list(KINDS)) == 0)
 
 
 def _refuse(conn: Connection, kind: str, tenant: UUID, lock_key: str | None = None, **scope: bool) -> None:
