@@ -33,6 +33,9 @@ begin
 end
 $$;
 
+comment on function mdm._entity_search_vector(jsonb, text[]) is
+  'Returns the default search vector of the attributes in p_keys, never NULL. Those who write ddm_entity call it.';
+
 -- Returns the sorted keys of a type's searchable attributes.
 create or replace function mdm._searchable_keys(p_entity_type_id uuid)
 returns text[]

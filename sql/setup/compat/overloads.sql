@@ -20,7 +20,7 @@ begin
       -- Without roles the application has our owner too, and an overload of a public function is its own.
       and (pg_temp.uses_roles() or n.proname ~ '^_')
       and n.xmin = pg_temp.loading_xid()
-      and coalesce(obj_description(n.oid, 'pg_proc'), '') not like 'Superseded by mdm.%'
+      and obj_description(n.oid, 'pg_proc') not like 'Superseded by mdm.%'
       -- The engine's grants.sql has already touched the old functions of the kinds.
       and (o.xmin <> n.xmin or o.cmin::text::bigint < n.cmin::text::bigint)
     group by o.oid
