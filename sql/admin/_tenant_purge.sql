@@ -175,18 +175,20 @@ as $$
 declare
   c_most_deadlocks constant int := 3;
   v_deadlocks int := 0;
+  v_counts jsonb;
 begin
   if p_tenant_id is null or coalesce(btrim(p_reason), '') = '' then
     perform mdm._raise('MJ005', 'a tenant and a reason are required', null, 'Pass both p_tenant_id and p_reason.');
   end if;
   perform mdm._refuse_other_tenant(p_tenant_id);
 
-  loop
+  while v_counts is null loop
     begin
       if p_stops_jobs then
-        return mdm._stop_and_erase_tenant(p_tenant_id, p_reason, p_actor_principal_id);
+        v_counts := mdm._stop_and_erase_tenant(p_tenant_id, p_reason, p_actor_principal_id);
+      else
+        v_counts := mdm._erase_tenant(p_tenant_id, p_reason, p_actor_principal_id);
       end if;
-      return mdm._erase_tenant(p_tenant_id, p_reason, p_actor_principal_id);
     exception
       when deadlock_detected then
         v_deadlocks := v_deadlocks + 1;
@@ -196,5 +198,6 @@ begin
         perform pg_sleep(0.1);  -- lets the other transaction take the lock that it waits for
     end;
   end loop;
+  return v_counts;
 end
 $$;

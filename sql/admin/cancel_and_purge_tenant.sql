@@ -15,4 +15,5 @@ $$;
 comment on function mdm.cancel_and_purge_tenant(uuid, text) is
   'Cancels a tenant''s jobs, erases what purge_tenant erases, and returns its counts as an object. Running jobs are '
   'cancelled and audited as by stop_job; the others are erased before they can start. No on_death job runs. Errors: '
-  'MJ005 missing tenant or reason; MJ007 as for purge_tenant.';
+  'MJ004 new jobs of the tenant kept starting, so stop enqueuing them and call again; MJ005 missing tenant or reason; '
+  'MJ007 as for purge_tenant.';

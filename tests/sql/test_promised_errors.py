@@ -29,6 +29,11 @@ JOBS = """'[{{"job_kind": "plain"}}]'"""
 OTHERS_JOBS = """'[{{"job_kind": "plain", "tenant_id": "{other}"}}]'"""
 UNKNOWN_JOBS = """'[{{"job_kind": "unknown"}}]'"""
 
+# Gives the tenant a running job after each pass of a purge, when that goes on to delete the schedules.
+ALWAYS_RUNNING = """
+    create function public.arrive() returns trigger language plpgsql
+      as $$ begin update mdm.aa_job set tenant_id = '{tenant}' where id = {running}; return null; end $$;
+    create trigger arrive after delete on mdm.aa_job_schedule execute function public.arrive()"""
 BIND = """with p as (insert into mdm.aa_principal (name, role_name) values ('bound', session_user) returning id)
     insert into mdm.aa_principal_tenant select p.id, '{tenant}' from p"""
 # The nil UUID stands for the jobs without a tenant, and only those may have children of other tenants.
@@ -197,7 +202,11 @@ CASES = {
     "change_app_schedule": {"MJ005": "'nightly', 'run'"},
     "preview_schedule": {"MJ005": """'1m', '{{"count": 0}}'"""},
     "rename_tenant": {"MJ007": (BIND, "'{other}', 'Acme'")},
-    "cancel_and_purge_tenant": {"MJ005": "null, null", "MJ007": (BIND, "'{other}', 'asked for'")},
+    "cancel_and_purge_tenant": {
+        "MJ004": (ALWAYS_RUNNING, "'{tenant}', 'asked for'"),
+        "MJ005": "null, null",
+        "MJ007": (BIND, "'{other}', 'asked for'"),
+    },
     "get_jobs": {"MJ005": TYPO},
     "create_tenant": {"MJ005": "null", "MJ007": (BIND, "gen_random_uuid()")},
     "alter_schedule": {"MJ005": "'unknown', '{{}}'"},

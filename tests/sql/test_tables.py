@@ -212,7 +212,7 @@ def test_audit_log_is_append_only_except_for_tenant_erasure_and_retention(conn: 
         select proname from pg_proc
         where pronamespace = 'mdm'::regnamespace and prosrc ~* '(delete\\s+from|update|truncate)\\s+mdm\\.aa_audit_log'
     """
-    assert {row["proname"] for row in rows(conn, query)} == {"purge_tenant", "_purge_audit_log"}
+    assert {row["proname"] for row in rows(conn, query)} == {"_erase_tenant", "_purge_audit_log"}
     query = """
         select attname from pg_attribute
         where attrelid = 'mdm.aa_audit_log'::regclass and has_column_privilege('mdm_owner', attrelid, attnum, 'update')
