@@ -255,6 +255,7 @@ set mdm.objects_of_engine = '
   routine _enqueue_with_key_if_free 4 aa_job jsonb text uuid;
   routine _erase_continuations 1 _int8;
   routine _erase_jobs 1 _int8;
+  routine _erase_tenant 3 uuid text uuid;
   routine _erase_waits 1 _int8;
   routine _error_fingerprint 1 text;
   routine _expand_macro 1 text;
@@ -490,7 +491,7 @@ set mdm.objects_of_engine = '
   routine _members_of 1 text;
   routine _members_of_partly_served_limits 2 _aa_job_kind _text;
   routine _merge_declaration 5 text jsonb jsonb text uuid;
-  routine _most_purge_deadlocks 0;
+  routine _most_expired_per_claim 0;
   routine _name_with_key 2 text text;
   routine _named_values 2 _text _uuid;
   routine _needs_admission 1 _claim_lane;
@@ -585,6 +586,7 @@ set mdm.objects_of_engine = '
   routine _purge_lock_class 0;
   routine _purge_signals 1 int4 timestamptz;
   routine _purge_table 2 text int4;
+  routine _purge_tenant 4 uuid text uuid bool;
   routine _purge_values 1 int4 timestamptz;
   routine _put_schedule 4 text uuid jsonb uuid;
   routine _queued_suspects 0;
@@ -719,6 +721,7 @@ set mdm.objects_of_engine = '
   routine _statistics_recorded_until 0;
   routine _step_text 2 jsonb text;
   routine _still_parked 2 _int8 text;
+  routine _stop_and_erase_tenant 3 uuid text uuid;
   routine _stop_locked 3 _int8 text uuid;
   routine _store_member_turn 3 text bool bool int8;
   routine _store_step 5 int8 int8 text jsonb text;
