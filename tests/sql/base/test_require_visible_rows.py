@@ -160,7 +160,8 @@ def test_claim_does_not_overlook_the_rate_of_a_hidden_tenant(conn):
     for kind in make_kind(conn, "limited", shared_limit="shared"), make_kind(conn, "plain"):
         enqueue(conn, kind, tenant_id=tenant)
     with conn.transaction(force_rollback=True):
-        conn.execute("alter table mdm.aa_tenant enable row level security")
+        # Forced, because without roles the table has our owner.
+        conn.execute("alter table mdm.aa_tenant enable row level security, force row level security")
         assert len(claim(conn, "plain")) == 1
         with refused("MJ007", match="hides rows of mdm.aa_tenant"):
             claim(conn, "limited")
