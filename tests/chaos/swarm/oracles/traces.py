@@ -95,9 +95,16 @@ def _runner_errors(history: History, has_outage: bool) -> Iterator[str]:
     explained = USUAL_EVENTS | OUTAGE_EVENTS if has_outage else USUAL_EVENTS
     if history.had("terminate") or "max_jobs" in history.plan["features"]:
         explained = explained | STOP_EVENTS
+    timed_out = set()
     for text in history.cluster.runner_log().splitlines():
         if text.startswith("{"):
             line = json.loads(text)
+            run = (line.get("job_id"), line.get("attempt"))
+            if line["event"] == "handler_timeout":
+                timed_out.add(run)
+            # A timeout also cancels an async handler that has just committed its job's completion.
+            if line["event"] == "error_after_finish" and run in timed_out and "CancelledError" in line["error"]:
+                continue
             if line["level"] in ("warning", "error") and line["event"] not in explained:
                 yield f"a runner logged {line['event']} {line.get('error') or line.get('message') or ''!s:.200}"
         elif not (has_outage and text.startswith("jobrunner: cannot connect")):
