@@ -53,6 +53,7 @@ def test_claims_go_on_while_an_application_adds_and_drops_a_column(fresh_dsn: st
         enqueue(conn, "cleanup_jobs")
         assert claim_one(conn, "cleanup_jobs")["extra"] == 7
         schema.migrate(fresh_dsn)
+        run_jobs()  # so that the claim is planned with the column
         conn.execute("alter table mdm.aa_job drop column extra")
         run_jobs()
 
