@@ -16,8 +16,11 @@ as $$
     cross join lateral jsonb_object_keys(o.value) k (key)
     cross join lateral jsonb_path_query(o.value -> k.key,
       'strict $.** ? (@.type() == "string" || @.type() == "number" && @.abs() < 1e100)') v (value)
-    -- An error may quote a string with its escape sequences, as JSON and Python do, so return that form too.
-    cross join lateral (values (v.value #>> '{}'), (btrim(v.value::text, '"'))) s (text)
+    -- An error may quote a string with its escape sequences, as JSON and Python do, so return that form too. In the
+    -- reason for a dropped result, the runner writes a question mark for each character that is not ASCII.
+    cross join lateral (
+      values (v.value #>> '{}'), (btrim(v.value::text, '"')),
+        (regexp_replace(v.value #>> '{}', '[^[:ascii:]]', '?', 'g'))) s (text)
     where lower(k.key) in (select lower(r.key) from unnest(p_keys) r (key))
       and s.text <> ''
     group by s.text

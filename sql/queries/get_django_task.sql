@@ -16,8 +16,11 @@ as $$
     'completed_at', j.completed_at,
     'last_error', j.last_error,
     'steps', (
-      select coalesce(jsonb_agg(jsonb_build_object('name', s.name, 'value',
-        case when mdm._is_attempt_step(s.name) then s.value - 'crashed' else s.value end) order by s.saved_at), '[]')
+      select coalesce(jsonb_agg(jsonb_build_object('name', s.name, 'value', case
+          when mdm._is_attempt_step(s.name) then s.value - 'crashed'
+          when s.name = 'jobrunner.dropped_result' then to_jsonb(mdm._redact_error(j.id, s.value #>> '{}'))
+          else s.value
+        end) order by s.saved_at), '[]')
       from mdm.aa_job_step s
       where s.job_id = j.id
         and (s.name in ('result', 'jobrunner.dropped_result') or mdm._is_attempt_step(s.name)

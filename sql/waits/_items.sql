@@ -101,8 +101,9 @@ $$;
 
 -- Returns the outcome (status and error) and the result of a job that has ended.
 -- The result is a separate column, so that a caller reads a large result only if it needs it. A worker that cannot
--- store a result saves the reason under the step jobrunner.dropped_result, and the status is then no_result. A job that
--- needs a repair ends only by being deleted, so its status is "deleted". The planner inlines this function.
+-- store a result saves the reason under the step jobrunner.dropped_result, and the status is then no_result. That
+-- reason may quote a secret and, unlike last_error, is stored unredacted. A job that needs a repair ends only by being
+-- deleted, so its status is "deleted". The planner inlines this function.
 create or replace function mdm._ending_of_job(p_job_id bigint)
 returns table (outcome jsonb, result jsonb)
 language sql
@@ -116,7 +117,8 @@ as $$
       when mdm._is_superseded(j) then jsonb_build_object('status', 'deleted', 'error', j.last_error)
       when r.value is not null then '{"status": "done"}'
       else coalesce((
-        select jsonb_build_object('status', 'no_result', 'error', mdm.cut_bytes(s.value #>> '{}', 1000))
+        select jsonb_build_object('status', 'no_result', 'error',
+          mdm.cut_bytes(mdm._redact_error(p_job_id, s.value #>> '{}'), 1000))
         from mdm.aa_job_step s
         where s.job_id = p_job_id and s.name = 'jobrunner.dropped_result'), '{"status": "done"}')
     end,

@@ -10,6 +10,7 @@ from psycopg.types.json import Jsonb
 from factories.jobs import KIND, call, claim_one, enqueue, finish, make_kind, make_tenant, value
 from installed import bind_to_tenant
 from jobrunner import Jobs
+from jobrunner.execution.outcome import DroppedResult
 from runnerkit import drain, run
 
 jobs = Jobs()
@@ -88,3 +89,23 @@ def test_reason_is_redacted_and_hidden_from_other_tenants(conn, service, tenant)
     assert jobs.status(service, job_id).result_error == "cannot encode [redacted]"
     bind_to_tenant(conn, "test_mdm_producer", tenant)
     assert value(service, "select mdm.get_result_error(%s)", job_id) is None
+
+
+def test_reason_is_redacted_before_it_is_cut(conn, service):
+    kind = make_kind(conn, "secretive", redact=["token"])
+    job_id = enqueue(conn, kind, payload={"token": "hunter22" * 3})
+    job = claim_one(conn, kind)
+    step = {"name": "jobrunner.dropped_result", "value": Jsonb("x" * 980 + "hunter22" * 3)}
+    call(conn, "save_step", job_id=job_id, lease_no=job["lease_no"], **step)
+    finish(conn, job)
+    assert jobs.status(service, job_id).result_error == "x" * 980 + "[redacted]"
+
+
+def test_reason_hides_a_secret_that_is_not_ascii(conn, service):
+    kind = make_kind(conn, "secretive", redact=["token"])
+    job_id = enqueue(conn, kind, payload={"token": "pässword"})
+    job = claim_one(conn, kind)
+    step = {"name": "jobrunner.dropped_result", "value": Jsonb(json.loads(DroppedResult.because("not pässword")))}
+    call(conn, "save_step", job_id=job_id, lease_no=job["lease_no"], **step)
+    finish(conn, job)
+    assert jobs.status(service, job_id).result_error == "not [redacted]"

@@ -4,9 +4,22 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
+from psycopg.types.json import Jsonb
 
 from factories.dashboard import bind
-from factories.jobs import actions, enqueue, finish, make_job, make_kind, make_tenant, status, value, violations
+from factories.jobs import (
+    actions,
+    call,
+    claim_one,
+    enqueue,
+    finish,
+    make_job,
+    make_kind,
+    make_tenant,
+    status,
+    value,
+    violations,
+)
 from runnerkit import eventually
 
 TASK = {"django_task": "shop.tasks.greet", "kwargs": {"name": "tea", "password": "made-up"}}
@@ -71,3 +84,13 @@ def test_get_django_task_reveals_no_other_payload(conn, connect):
     assert read(other) is None
     assert enqueue(producer, "django.own", TASK, idempotency_key="k", on_conflict="update") == other
     assert "hidden" not in str(read(other))
+
+
+def test_get_django_task_redacts_the_reason_for_a_dropped_result(conn, connect):
+    job_id = enqueue(conn, make_kind(conn, "django.default", redact=["password"]), TASK)
+    job = claim_one(conn, "django.default")
+    step = {"name": "jobrunner.dropped_result", "value": Jsonb("cannot encode made-up")}
+    call(conn, "save_step", job_id=job_id, lease_no=job["lease_no"], **step)
+    finish(conn, job)
+    task = value(connect("mdm_producer"), "select mdm.get_django_task(%s)", job_id)
+    assert task["steps"] == [{"name": "jobrunner.dropped_result", "value": "cannot encode [redacted]"}]

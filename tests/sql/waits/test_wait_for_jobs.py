@@ -395,6 +395,16 @@ def test_dropped_and_oversized_results_are_errors_not_null(conn):
     assert (outcomes[0]["error"], "16 MiB" in outcomes[-1]["error"]) == ("the result is not JSON", True)
 
 
+def test_parent_gets_the_reason_for_a_dropped_result_without_the_childs_secrets(conn):
+    make_kind(conn, "secretive", redact=["token"])
+    wait(conn, start_parent(conn), {"job_kind": "secretive", "payload": {"token": "hunter22"}})
+    child = claim_one(conn, "secretive")
+    step = {"name": "jobrunner.dropped_result", "value": Jsonb("cannot encode hunter22")}
+    call(conn, "save_step", job_id=child["id"], lease_no=child["lease_no"], **step)
+    finish(conn, child)
+    assert [each["error"] for each in resume(conn)[1]] == ["cannot encode [redacted]"]
+
+
 def test_strict_workflow_keeps_its_place_and_refuses_descendants_with_its_key(conn):
     make_kind(conn, "parent", strict_order=True)
     parent = start_parent(conn, lock_key="catalog")
