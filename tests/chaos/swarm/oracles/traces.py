@@ -95,13 +95,12 @@ def _runner_errors(history: History, has_outage: bool) -> Iterator[str]:
     explained = USUAL_EVENTS | OUTAGE_EVENTS if has_outage else USUAL_EVENTS
     if history.had("terminate") or "max_jobs" in history.plan["features"]:
         explained = explained | STOP_EVENTS
-    timed_out = set()
-    for text in history.cluster.runner_log().splitlines():
-        if text.startswith("{"):
-            line = json.loads(text)
+    texts = history.cluster.runner_log().splitlines()
+    lines = {text: json.loads(text) for text in texts if text.startswith("{")}
+    timed_out = {(line["job_id"], line["attempt"]) for line in lines.values() if line["event"] == "handler_timeout"}
+    for text in texts:
+        if line := lines.get(text):
             run = (line.get("job_id"), line.get("attempt"))
-            if line["event"] == "handler_timeout":
-                timed_out.add(run)
             # A timeout also cancels an async handler that has just committed its job's completion.
             if line["event"] == "error_after_finish" and run in timed_out and "CancelledError" in line["error"]:
                 continue
