@@ -46,8 +46,8 @@ end
 $$;
 
 -- Erases a tenant's data from the engine, and returns the counts. Raises MJ004 if one of its jobs is running.
--- This is the only function that changes audit rows: they keep who did what and when, and lose what was copied from the
--- job.
+-- The tenant's audit rows keep who did what and when, and lose what was copied from the job. No other function updates
+-- audit rows, though retention deletes them.
 create or replace function mdm._erase_tenant(p_tenant_id uuid, p_reason text, p_actor_principal_id uuid)
 returns jsonb
 language plpgsql
