@@ -16,11 +16,8 @@ as $$
     cross join lateral jsonb_object_keys(o.value) k (key)
     cross join lateral jsonb_path_query(o.value -> k.key,
       'strict $.** ? (@.type() == "string" || @.type() == "number" && @.abs() < 1e100)') v (value)
-    -- An error may quote a string with its escape sequences, as JSON and Python do, so return that form too. In the
-    -- reason for a dropped result, the runner writes a question mark for each character that is not ASCII.
-    cross join lateral (
-      values (v.value #>> '{}'), (btrim(v.value::text, '"')),
-        (regexp_replace(v.value #>> '{}', '[^[:ascii:]]', '?', 'g'))) s (text)
+    -- An error may quote a string with its escape sequences, as JSON and Python do, so return that form too.
+    cross join lateral (values (v.value #>> '{}'), (btrim(v.value::text, '"'))) s (text)
     where lower(k.key) in (select lower(r.key) from unnest(p_keys) r (key))
       and s.text <> ''
     group by s.text
@@ -60,7 +57,12 @@ begin
       select s.value from mdm.aa_job_step s where s.job_id = j.id
       union all
       select w.outcomes from mdm.aa_job_wait w where w.job_id = j.id) i (input)
-    cross join lateral unnest(mdm._redacted_values(i.input, k.redact)) v (text)
+    cross join lateral unnest(mdm._redacted_values(i.input, k.redact)) r (text)
+    -- In the reason for a dropped result, the runner writes a question mark for each character that is not ASCII.
+    -- Converting a long value in the same way is slow, so do it only if the text has a question mark.
+    cross join lateral (
+      values (r.text),
+        (case when strpos(p_text, '?') > 0 then regexp_replace(r.text, '[^[:ascii:]]', '?', 'g') end)) v (text)
     where strpos(p_text, left(v.text, c_start_length)) > 0
     group by v.text
     order by length(v.text) desc)
