@@ -23,7 +23,8 @@ begin
     from mdm.aa_job j
     join mdm.aa_job_kind k on k.job_kind = j.job_kind
     where j.id = any (p_job_ids)
-      and exists (select from mdm._latest_cool_down(k, j.tenant_id, j.lock_key, c_now));
+      and exists (select from mdm._latest_cool_down(k, j.tenant_id, j.lock_key, c_now))
+    order by j.id;
 end
 $$;
 
