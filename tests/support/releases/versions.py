@@ -30,6 +30,7 @@ RELEASED = (
     "8135685f",
     "9ab43d71",
     "892d28ca",
+    "cd4c9356",
 )
 # Schema version 1: the next release extended some of its functions, and its runners refuse later schemas.
 FIRST = RELEASED[0]
