@@ -26,7 +26,7 @@ MODULES: Final = {
     "jobrunner.web": "dashboard",
     "jobrunner.web.flask": "dashboard",
     "jobrunner.celery": "attach detach",
-    "jobrunner.kinds.bulk_import": "import_file ReadOptions StagedImport ImportFileError",
+    "jobrunner.kinds.bulk_import": "import_file preview_file ReadOptions StagedImport ImportPreview ImportFileError",
 }
 # Decorators and properties return these, so their constructors are not for users.
 NOT_CONSTRUCTED: Final = ("Kind", "BulkKind", "Schedules")

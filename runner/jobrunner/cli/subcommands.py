@@ -63,6 +63,7 @@ def load_subcommand(name: str) -> Any:
     """Import a subcommand and build its parser."""
     from jobrunner.cli.databases import for_each_database
     from jobrunner.cli.dsn_from import with_dsn_from
+    from jobrunner.cli.repeats import RecordingCommand
 
     subcommand = SUBCOMMANDS[name]
     module, _, attribute = subcommand.source.partition(".")
@@ -73,7 +74,7 @@ def load_subcommand(name: str) -> Any:
             each.callback = each.callback and with_dsn_from(each.callback)
         parent.add_typer(found, name=name)
     else:
-        register = parent.command(name, help=subcommand.summary if subcommand.is_alias else None)
+        register = parent.command(name, cls=RecordingCommand, help=subcommand.summary if subcommand.is_alias else None)
         register(with_dsn_from(for_each_database(found) if subcommand.takes_databases else found))
     return typer.main.get_group(parent).commands[name]
 

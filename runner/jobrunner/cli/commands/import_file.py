@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from contextlib import ExitStack
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from time import monotonic, sleep
-from typing import IO, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import psycopg
 import typer
@@ -16,6 +15,7 @@ import typer
 from jobrunner.cli.commands.imports import find_import, import_session, summarise, summary_lines, summary_of
 from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.output import cell, say
+from jobrunner.cli.repeats import repeated_options
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.kinds.bulk_import import ReadOptions, StagedImport, db
 from jobrunner.kinds.bulk_import.columns import listed
@@ -27,6 +27,7 @@ PROGRESS_SECONDS: Final = 2.0
 
 
 def import_command(
+    context: typer.Context,
     file: Annotated[Path, typer.Argument(help="A CSV, TSV, xlsx or JSON file; - reads stdin.")],
     tenant: Annotated[str, typer.Option(help="Name or id of the tenant.")],
     entity_type: Annotated[str, typer.Option("--type", metavar="KEY", help="Key of the entity type.")],
@@ -54,7 +55,10 @@ def import_command(
     rename: Annotated[
         list[str] | None, typer.Option(metavar="COLUMN=ATTRIBUTE", help="Store a column in this attribute. Repeatable.")
     ] = None,
-    ignore: Annotated[list[str] | None, typer.Option(metavar="COLUMN", help="Skip a column. Repeatable.")] = None,
+    ignore: Annotated[
+        list[str] | None,
+        typer.Option(metavar="COLUMN", help="Skip a column. Without --merge, that erases its attribute. Repeatable."),
+    ] = None,
     ignore_unknown: Annotated[
         bool, typer.Option("--ignore-unknown", help="Skip columns that match no attribute.")
     ] = False,
@@ -78,6 +82,9 @@ def import_command(
     as_json: AsJson = False,
 ) -> None:
     """Import a file as entities. With --wait or --dry-run, exit with code 1 if rows are rejected."""
+    renamings = [_renaming(text) for text in rename or []]
+    repeats = _repeat_warnings(context, renamings)
+    _tell("warning", repeats)
     options = ReadOptions(
         encoding=encoding,
         delimiter="\t" if delimiter in ("tab", r"\t") else delimiter,
@@ -86,7 +93,7 @@ def import_command(
         decimal=decimal,
         dates=dates,
         years_from=years_from,
-        rename=dict(map(_renaming, rename or [])),
+        rename=dict(renamings),
         ignore=ignore or (),
         ignore_unknown=ignore_unknown,
         null=null or (),
@@ -98,9 +105,7 @@ def import_command(
     )
     source = sys.stdin.buffer if str(file) == "-" else file
     if rejects:
-        if _is_same_file(rejects, source):
-            raise UsageError("--rejects would overwrite the file being imported: choose another name")
-        check_destination(rejects)
+        check_destination(rejects, source)
     with ExitStack() as stack:
         connection = stack.enter_context(import_session(dsn)).connection()
         try:
@@ -111,16 +116,14 @@ def import_command(
             raise _with_choices(connection, error) from None
         rows = "1 row" if upload.reader.rows == 1 else f"{upload.reader.rows:,} rows"
         typer.echo(f"read {rows} ({upload.reader.table.format})", err=True)
-        for note in upload.reader.notes:
-            typer.echo(f"note: {cell(note, None)}", err=True)
+        _tell("note", upload.reader.notes)
+        _tell("warning", upload.reader.warnings)
+        notes = (*repeats, *upload.notes)
         if dry_run:
-            fields = {"dry_run": True, "rows": upload.reader.rows, "notes": upload.reader.notes}
+            fields = {"dry_run": True, "rows": upload.reader.rows, "notes": notes}
             _report(fields | _try(upload, rejects), rejects, as_json=as_json)
             return
-        if upload.reader.layout.missing and not upload.reader.merge:
-            missing = listed(upload.reader.layout.missing)
-            typer.echo(f"warning: no column for {missing}; without --merge, stored values there are erased", err=True)
-        staged = upload.submit()
+        staged = replace(upload.submit(), notes=notes)
         enqueued = f"import {staged.import_id} is enqueued as job {staged.job_id}"
         if wait or rejects:
             typer.echo(enqueued, err=True)
@@ -138,11 +141,16 @@ def _renaming(text: str) -> tuple[str, str]:
     return column, attribute
 
 
-def _is_same_file(path: Path, source: Path | IO[bytes]) -> bool:
-    try:
-        return os.path.samestat(path.stat(), source.stat() if isinstance(source, Path) else os.fstat(source.fileno()))
-    except OSError:  # a new file, or a stream without a descriptor
-        return False
+def _repeat_warnings(context: typer.Context, renamings: list[tuple[str, str]]) -> list[str]:
+    """Name each option that a later one overrides. Values are left out, because a DSN may hold a password."""
+    last = dict(renamings)
+    renamed = dict.fromkeys(f"--rename {column!r}" for column, attribute in renamings if attribute != last[column])
+    return [f"{option} is repeated, and only the last one counts" for option in (*repeated_options(context), *renamed)]
+
+
+def _tell(label: str, messages: list[str]) -> None:
+    for message in messages:
+        typer.echo(f"{label}: {cell(message, None)}", err=True)
 
 
 def _with_choices(connection: psycopg.Connection[Any], error: UnknownTenant | UnknownType) -> UsageError:
@@ -156,10 +164,7 @@ def _with_choices(connection: psycopg.Connection[Any], error: UnknownTenant | Un
 
 def _try(upload: Upload, rejects: Path | None) -> dict[str, Any]:
     """Return the summary of a dry run, and write its rejects."""
-    with upload.dry_run() as import_id:
-        report = db.preview_import(upload.connection, import_id)
-        if rejects:
-            export_rejects(upload.connection, find_import(upload.connection, import_id), rejects)
+    report = upload.dry_run(rejects)
     return summarise(report, [(one["row"], one["error"]) for one in report["first_rejects"]])
 
 

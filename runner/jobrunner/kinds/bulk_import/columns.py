@@ -127,6 +127,19 @@ class ColumnMatcher:
             )
         return Layout(key, attributes, frozenset(ignored), [one.key for one in missing])
 
+    def erasure_warnings(self, header: Sequence[str], layout: Layout) -> list[str]:
+        """Name the attributes that an import erases unless it merges."""
+        ignored = {one.key for position in layout.ignored for one in self._candidates(header[position])}
+        causes = {
+            "no column for": [key for key in layout.missing if key not in ignored],
+            "--ignore leaves out": [key for key in layout.missing if key in ignored],
+        }
+        return [
+            f"{cause} {listed(keys)}; without --merge, stored values there are erased"
+            for cause, keys in causes.items()
+            if keys
+        ]
+
     def unknown(self, names: Sequence[str]) -> ImportFileError:
         """Return the error for columns that hold data but match no attribute."""
         return ImportFileError(

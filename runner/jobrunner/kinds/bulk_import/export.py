@@ -14,13 +14,16 @@ import psycopg
 
 from jobrunner.errors import UsageError
 from jobrunner.kinds.bulk_import import db
+from jobrunner.kinds.bulk_import.files import Source
 from jobrunner.kinds.bulk_import.rejects import FileLayout, layout_of_rows, write_rejects
 
 ENCODING: Final = "utf-8-sig"  # the byte order mark makes Excel read it as UTF-8
 
 
-def check_destination(path: Path) -> None:
-    """Raise UsageError unless a rejects file can be written there. Changes nothing."""
+def check_destination(path: Path, source: Source | None = None) -> None:
+    """Raise UsageError unless the rejects of `source` can be written there. Changes nothing."""
+    if source is not None and _is_same_file(path, source):
+        raise UsageError("--rejects would overwrite the file being imported: choose another name")
     if path.suffix.lower() in (".xlsx", ".xls"):
         raise UsageError("rejects are written as CSV: choose a name that ends in .csv")
     if path.is_dir():
@@ -51,6 +54,15 @@ def export_rejects(connection: psycopg.Connection[Any], found: db.Import, path: 
             return write_rejects(out, rows, layout, merge=found.is_merge, exact_keys=found.exact_keys)
     except OSError as error:
         raise UsageError(f"the rejects file cannot be written: {error}") from None
+
+
+def _is_same_file(path: Path, source: Source) -> bool:
+    try:
+        return os.path.samestat(
+            path.stat(), os.stat(source if isinstance(source, str | os.PathLike) else source.fileno())
+        )
+    except (OSError, AttributeError):  # a new file, or a stream without a descriptor
+        return False
 
 
 def _is_stream(path: Path) -> bool:

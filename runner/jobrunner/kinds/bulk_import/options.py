@@ -32,7 +32,7 @@ class ReadOptions:
         dates: The order of day, month and year: "dmy", "mdy" or "ymd".
         years_from: The earliest year that two digits can mean. With 1950, 49 is 2049.
         rename: Maps column headers to attribute keys.
-        ignore: Headers of columns to leave out.
+        ignore: Headers of columns to leave out. Their attributes are erased, unless the import merges.
         ignore_unknown: Leave out all columns that match no attribute.
         null: Texts that mean no value, such as "NULL".
         ragged: Accept CSV rows of different widths. A short row then ends with empty cells.

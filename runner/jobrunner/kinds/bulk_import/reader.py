@@ -42,6 +42,7 @@ class Reader:
     Attributes:
         rows: The number of data rows.
         notes: Each guess that changes values, and anything else that the user should check.
+        warnings: The attributes that the import erases, because it does not merge.
     """
 
     def __init__(self, table: Table, matcher: ColumnMatcher, options: ReadOptions, *, merge: bool = False) -> None:
@@ -65,6 +66,7 @@ class Reader:
                 spelling.assume(convention)
                 self._spellings[position] = spelling
         self.notes = [*table.notes, *self._shape.notes()]
+        self.warnings = [] if self.merge else matcher.erasure_warnings(table.header, self.layout)
         self._is_tidy = False  # once the survey has found only rows, the second pass skips those checks
         self._survey(matcher)
 

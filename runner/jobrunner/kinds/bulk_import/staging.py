@@ -1,4 +1,4 @@
-"""Stages a file and enqueues its bulk_import."""
+"""Stages a file and enqueues its bulk_import, or tries it in a dry run."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -14,6 +15,7 @@ import psycopg
 from jobrunner.errors import BAD_ARGUMENT
 from jobrunner.kinds.bulk_import import db
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher
+from jobrunner.kinds.bulk_import.export import check_destination, export_rejects
 from jobrunner.kinds.bulk_import.files import Source, open_table
 from jobrunner.kinds.bulk_import.options import ImportFileError, ReadOptions
 from jobrunner.kinds.bulk_import.reader import Reader
@@ -23,14 +25,45 @@ from jobrunner.kinds.bulk_import.reader import Reader
 class StagedImport:
     """A staged file: its row in mdm.aa_import, its job, and its number of data rows.
 
-    `notes` lists each guess that changes values, such as the decimal mark, and counts the rows that are already
-    known to be rejected. Show them to the user.
+    `notes` has the notes and warnings of `jobrunner import`: each guess that changes values, the rows that are already
+    known to be rejected, and the attributes that will be erased. Show them to the user.
     """
 
     import_id: UUID
     job_id: int
     rows: int
     notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ImportPreview:
+    """What importing a file would do to today's data.
+
+    Attributes:
+        rows: The number of data rows.
+        notes: The notes and warnings, as in `StagedImport`.
+        imported: The number of valid rows.
+        rejected: The number of other rows.
+        new: The number of entities that would be created.
+        changed: The number of entities that would be updated.
+        unchanged: The number of entities that already have these values.
+        erased: The number of stored values that a blank cell or a missing column would erase.
+        erased_attributes: The attributes that have those values.
+        changes: The first ten changes, each with `row`, `key`, `attribute`, `old` and `new`.
+        errors: The first ten rejected rows, each with `line` and `error`.
+    """
+
+    rows: int
+    notes: tuple[str, ...]
+    imported: int
+    rejected: int
+    new: int
+    changed: int
+    unchanged: int
+    erased: int
+    erased_attributes: tuple[str, ...]
+    changes: tuple[dict[str, Any], ...]
+    errors: tuple[dict[str, Any], ...]
 
 
 class UnknownTenant(ImportFileError):
@@ -63,7 +96,7 @@ def import_file(
         key: The header of the column that identifies an entity.
         file_name: The name to record. The default is the name in the path.
         options: Settles what cannot be detected, such as the order of day and month.
-        merge: Keep the attributes that the file has no column for. By default, a row replaces all attributes.
+        merge: Keep the attributes that the file has no column for. By default, they are erased.
         exact_keys: Treat keys that differ in case, such as mW and MW, as different entities.
 
     Raises:
@@ -71,12 +104,57 @@ def import_file(
             Nothing was stored, and the transaction is still usable.
 
     Example:
-        staged = import_file(connection, "cities.csv", tenant="Acme", entity_type="city", key="code")
+        staged = import_file(connection, "cities.csv", tenant="Acme", entity_type="city", key="code", merge=True)
     """
     with open_upload(
         connection, file, tenant, entity_type, key, options or ReadOptions(), merge=merge, exact_keys=exact_keys
     ) as upload:
         return upload.submit(file_name)
+
+
+def preview_file(
+    connection: psycopg.Connection[Any],
+    file: Source,
+    *,
+    tenant: UUID | str,
+    entity_type: str,
+    key: str,
+    options: ReadOptions | None = None,
+    merge: bool = False,
+    exact_keys: bool = False,
+    rejects: str | os.PathLike[str] | None = None,
+) -> ImportPreview:
+    """Report what `import_file` would change with the same arguments, and store nothing.
+
+    Like `jobrunner import --dry-run`, it does not try your own constraints and triggers. A file object stays open, so
+    you can import it afterwards if it is seekable.
+
+    Args:
+        rejects: A CSV file to write the rejected rows to.
+
+    Raises:
+        ImportFileError: As for `import_file`.
+        UsageError: The rejects file cannot be written.
+
+    Example:
+        preview = preview_file(connection, "cities.csv", tenant="Acme", entity_type="city", key="code")
+        print(f"{preview.erased} values would be erased")
+    """
+    destination = None if rejects is None else Path(rejects)
+    if destination:
+        check_destination(destination, file)
+    with open_upload(
+        connection, file, tenant, entity_type, key, options or ReadOptions(), merge=merge, exact_keys=exact_keys
+    ) as upload:
+        report = upload.dry_run(destination)
+    return ImportPreview(
+        rows=upload.reader.rows,
+        notes=upload.notes,
+        **{count: report[count] for count in ("imported", "rejected", "new", "changed", "unchanged", "erased")},
+        erased_attributes=tuple(report["erased_attributes"]),
+        changes=tuple(report["changes"]),
+        errors=tuple({"line": one["row"], "error": one["error"]} for one in report["first_rejects"]),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,18 +168,27 @@ class Upload:
     reader: Reader
     exact_keys: bool
 
+    @property
+    def notes(self) -> tuple[str, ...]:
+        """Everything that the user should be told."""
+        return (*self.reader.notes, *self.reader.warnings)
+
     def submit(self, file_name: str | None = None) -> StagedImport:
         """Stage all rows and enqueue the job, atomically."""
         with self.connection.transaction():
             import_id = self._stage(file_name or self.file_name)
             job_id = db.submit_import(self.connection, import_id)
-        return StagedImport(import_id, job_id, self.reader.rows, tuple(self.reader.notes))
+        return StagedImport(import_id, job_id, self.reader.rows, self.notes)
 
-    @contextmanager
-    def dry_run(self) -> Iterator[UUID]:
-        """Stage all rows, yield the id of the import, and roll everything back."""
+    def dry_run(self, rejects: Path | None) -> dict[str, Any]:
+        """Return the report that the import would get, write its rejects, and roll everything back."""
         with self.connection.transaction(force_rollback=True):
-            yield self._stage(self.file_name)
+            import_id = self._stage(self.file_name)
+            report = db.preview_import(self.connection, import_id)
+            if rejects:
+                [found] = db.list_imports(self.connection, import_id=import_id)
+                export_rejects(self.connection, found, rejects)
+        return report
 
     def _stage(self, file_name: str) -> UUID:
         storable = file_name.replace("\x00", "").encode("utf-8", "replace").decode()

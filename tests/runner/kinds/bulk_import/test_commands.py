@@ -158,12 +158,14 @@ def test_command_prints_its_guesses(command):
     assert err.splitlines()[1:] == [
         "note: column 'area_km2' is read with --decimal comma, because line 3 has '1,5'",
         "note: column 'founded' is read with --dates dmy, because line 3 has '31.01.2026'",
+        "warning: no column for 'capital'; without --merge, stored values there are erased",
     ]
 
 
 def test_known_rejects_are_reported_without_waiting(command):
     code, out, err = command("code,name,capital\na,Ann,yes\nb,Bob\nc,Cy,no\n", "--json")
-    [note] = json.loads(out)["notes"]
+    note, warning = json.loads(out)["notes"]
+    assert warning.startswith("no column for 'area_km2', 'founded'")
     assert note.startswith("1 row will be rejected, in line 3: the row has 2 cells")
     assert (code, f"note: {note}" in err) == (0, True)
 
