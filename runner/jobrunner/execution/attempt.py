@@ -20,13 +20,12 @@ from time import sleep
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from jobrunner.client.queries import CONTINUE
-from jobrunner.errors import Cancelled, Contradiction, PermanentError, WaitFailed
+from jobrunner.errors import Cancelled, Contradiction, GaveWay, PermanentError, WaitFailed
 from jobrunner.execution.coroutines import is_task_cancelled
 from jobrunner.execution.finish_calls import NOT_AWAITED, REPEATED, FinishCalls
 from jobrunner.execution.outcome import (
     DONE,
     DroppedResult,
-    GaveWay,
     Outcome,
     Suspended,
     Verdict,

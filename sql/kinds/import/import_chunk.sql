@@ -39,6 +39,12 @@ begin
     return;
   end if;
 
+  if (select s.paused from mdm.job_kind_settings('{bulk_import}') s) then
+    perform mdm.yield_job(p_job_id, p_lease_no);
+    return next;
+    return;
+  end if;
+
   -- Released handlers call this function in a loop and cannot wait. Losing the lease stops them and costs no attempt.
   select e.import_id, e.retry_after into v_earlier from mdm._earlier_import(v_import) e;
   if found then
@@ -86,5 +92,6 @@ comment on function mdm.import_chunk(bigint, bigint, int, text) is
   'Converts, validates and stores the next p_limit (1 to 10,000) rows of a claimed bulk_import, and later rows that '
   'they refer to. The first call only matches keys across the whole upload, or releases the job if an earlier import '
   'must finish first. When is_last is true, finish the job in the same transaction. With p_limit 1, p_reject rejects '
-  'the next row for that reason. Errors: MJ001 lease lost, MJ005 unknown import, invalid limit, or a value of an '
+  'the next row for that reason. While the kind is paused, it only calls yield_job: commit, and stop when '
+  'lease_state is no longer running. Errors: MJ001 lease lost, MJ005 unknown import, invalid limit, or a value of an '
   'unknown data type, MJ007 an index login could replace the vector function.';

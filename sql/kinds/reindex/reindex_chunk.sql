@@ -26,6 +26,11 @@ begin
   perform mdm.require_visible_rows('{ddm_entity_type, ddm_entity_type_attribute}', p_update => '{ddm_entity}');
   perform mdm._check_row_limit(p_limit);
   v_job := mdm._claimed_job(p_job_id, p_lease_no, '{reindex}');
+  if (select s.paused from mdm.job_kind_settings('{reindex}') s) then
+    perform mdm.yield_job(p_job_id, p_lease_no);
+    return query select 0, 0, false, null::text;
+    return;
+  end if;
   -- Marks this transaction as a reindex for mdm._entity_writers. If the lock is unavailable, other reindexes just wait
   -- for it as for any writer.
   perform pg_try_advisory_xact_lock_shared(1835298162, 0);
@@ -74,6 +79,7 @@ $$;
 comment on function mdm.reindex_chunk(bigint, bigint, int) is
   'Rebuilds the next p_limit (1 to 10,000) search vectors of a claimed reindex and saves its position. rows_rebuilt '
   'counts the rows visited, rows_changed those written. When is_last is true, finish the job in the same transaction. '
+  'While the kind is paused, it only calls yield_job: commit, and stop when lease_state is no longer running. '
   'Any other chunk may have fewer rows too, or none. It never waits for a lock: if blocked_by is set, commit and call '
   'again later. Starts over if the searchable attributes or the vector function change. Errors: MJ001 lease lost, '
   'MJ005 invalid payload, type or limit, MJ007 an index login could replace the vector function.';

@@ -14,6 +14,7 @@ from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
 from jobrunner.job import Context, Job
 from jobrunner.kinds.bulk_import.db import ImportChunk, fail_import, import_blocker, import_chunk
 from jobrunner.kinds.chunk_sizes import first_size, give_way, is_resuming
+from jobrunner.kinds.db import raise_if_released
 
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5
@@ -102,6 +103,8 @@ def _chunk(job: Job, ctx: Context, rows: int, reject: str | None = None) -> Impo
             done = import_chunk(chunk.connection, job, rows, reject)
             if done.is_last:
                 chunk.finish()
+            elif not (done.rows_imported or done.rows_rejected):
+                raise_if_released(chunk.connection, job)
             return done
     except psycopg.Error as error:
         if error.sqlstate is not None and error.sqlstate[:2] not in NOT_OF_A_ROW:

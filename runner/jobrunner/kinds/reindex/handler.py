@@ -10,6 +10,7 @@ import psycopg
 from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
 from jobrunner.job import Context, Job
 from jobrunner.kinds.chunk_sizes import first_size, give_way
+from jobrunner.kinds.db import raise_if_released
 from jobrunner.kinds.reindex.db import ReindexChunk, reindex_chunk
 
 # A chunk locks its rows until its commit, so this is how long a writer may wait.
@@ -25,7 +26,7 @@ def reindex(job: Job, ctx: Context) -> None:
     """Rebuild the search vectors in chunks. After a crash or an error, the next run continues behind the last chunk.
 
     The last chunk finishes the job. Raises PermanentError for a bad payload, and Snooze when another transaction
-    holds a row for too long, or to give way to other jobs.
+    holds a row for too long, or to give way to other jobs or a pause.
     """
     size = first_size(job, FIRST_ROWS, CHUNK_SECONDS)
     stuck_since: float | None = None
@@ -62,6 +63,8 @@ def _chunk(job: Job, ctx: Context, rows: int) -> ReindexChunk:
             done = reindex_chunk(chunk.connection, job, rows)
             if done.is_last:
                 chunk.finish()
+            elif not done.rows_rebuilt:
+                raise_if_released(chunk.connection, job)
             return done
     except psycopg.Error as error:
         if error.sqlstate == BAD_ARGUMENT:
