@@ -361,6 +361,7 @@ set jit = off
 as $$
 declare
   c_max_changes constant int := 10;
+  c_skipped constant text := 'a trigger on mdm.ddm_entity skipped the entity';
   v_is_merge boolean := (select s.is_merge from mdm.aa_import_state s where s.import_id = p_import.id);
   v_progress jsonb;
   v_inserted int;
@@ -389,13 +390,25 @@ begin
       updated_at = clock_timestamp()
     returning e.id, e.entity_key
   ),
-  results as materialized (
-    select p.row_no, p.outcome, p.error,
-      case when p.error is null then 'imported' else 'rejected' end as status,
-      case when p.error is null then p.attributes end as attributes,
-      case when p.error is null then coalesce(w.id, p.entity_id) end as entity_id
+  -- The entity of a skipped update exists, so no reference dangles, and the rest of the chunk can stay.
+  judged as (
+    select p.row_no, p.outcome, p.attributes, coalesce(w.id, p.entity_id) as entity_id,
+      case
+        when p.outcome = 'changed' and not p_dry_run and w.id is null
+          and p.entity_id not in (select o.id from written o)  -- a trigger may have changed its key
+          then c_skipped
+        else p.error
+      end as error
     from planned p
     left join written w on w.entity_key = p.entity_key
+  ),
+  results as materialized (
+    select j.row_no, j.error,
+      case when j.error is null then j.outcome else 'rejected' end as outcome,
+      case when j.error is null then 'imported' else 'rejected' end as status,
+      case when j.error is null then j.attributes end as attributes,
+      case when j.error is null then j.entity_id end as entity_id
+    from judged j
   ),
   marked as (
     update mdm.aa_import_row r
@@ -415,6 +428,7 @@ begin
     from planned p
     cross join lateral jsonb_object_keys(p.stored || p.result) k (key)
     where p.outcome = 'changed'
+      and p.row_no not in (select x.row_no from results x where x.error is not null)
       and coalesce(p.stored -> k.key, 'null') <> coalesce(p.result -> k.key, 'null')
   )
   select count(*) filter (where x.error is null),
@@ -440,8 +454,7 @@ begin
   from results x;
 
   if not p_dry_run and v_inserted < (v_progress ->> 'new')::int then
-    perform mdm._refuse('23000', 'a trigger on mdm.ddm_entity skipped the entity', null,
-      'Repeat the chunk with fewer rows, and reject the row with p_reject.');
+    perform mdm._refuse('23000', c_skipped, null, 'Repeat the chunk with fewer rows, and reject the row with p_reject.');
   end if;
 
   foreach v_row in array coalesce(v_later_rows, '{}') loop

@@ -171,3 +171,30 @@ def test_reviewing_needs_access_to_staged_rows_and_respects_tenant_bindings(conn
     for function in ("preview_import", "configure_import"):
         with refused("MJ005"):
             call(platform, function, import_id=foreign)
+
+
+@pytest.mark.parametrize("merge", [False, True])
+def test_update_that_a_trigger_skips_is_rejected_within_its_chunk(conn, tenant, merge):
+    type_id = make_type(conn, "part", other=["name"])
+    add_attribute(conn, type_id, "parent", reference_type_id=type_id)
+    submit(conn, tenant, type_id, {key: {"name": "old"} for key in ("archived", "live", "renamed")})
+    run_chunks(conn, claimed_import(conn))
+    with conn.transaction(force_rollback=True):
+        conn.execute("""
+            create function pg_temp.guard() returns trigger language plpgsql as $$
+            begin
+              new.entity_key := replace(new.entity_key, 'renamed', 'RENAMED');
+              return case when old.entity_key <> 'archived' then new end;
+            end $$;
+            create trigger guard before update on mdm.ddm_entity for each row execute function pg_temp.guard()""")
+        given = {"archived": {"name": ""}, "live": {"name": "a"}, "renamed": {"name": "b"}}
+        import_id = submit(conn, tenant, type_id, given | {"child": {"parent": "archived"}}, merge=merge)
+        run_chunks(conn, claimed_import(conn))
+        assert counts(conn, import_id) == (1, 2, 0, 1)
+        report = the_import(conn, import_id)["report"]
+        assert [change["key"] for change in report["changes"]] == ["live", "renamed"]
+        assert report["erased"] == 0
+        assert entities(conn, tenant)["archived"] == {"name": "old"}
+        [rejected] = call(conn, "import_rejected_rows", import_id=import_id)
+        assert rejected["error"] == "a trigger on mdm.ddm_entity skipped the entity"
+        assert rejected["attributes"] == given["archived"]
