@@ -254,6 +254,7 @@ CASES = {
     "list_imports": {"MJ007": (AS_STRANGER, "")},
     "fail_import": leased(", 'error'"),
     "import_blocker": leased(),
+    "import_needs_whole_upload": leased(),
     "import_chunk": leased(),
     "fail_index": leased(", 'error'"),
     "sync_index": leased(),

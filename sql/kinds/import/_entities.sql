@@ -23,8 +23,27 @@ as $$
     limit 1) f;
 $$;
 
--- Returns the first p_limit (NULL: all) entities of a tenant and type.
-create or replace function mdm._list_entities(p_tenant_id uuid, p_type_id uuid, p_limit bigint)
+-- Returns whether a tenant has more than p_count entities of a type. The index alone can answer that.
+create or replace function mdm._has_more_entities(p_tenant_id uuid, p_type_id uuid, p_count bigint)
+returns boolean
+language sql
+stable
+parallel safe
+set enable_seqscan = off
+set enable_sort = off
+set jit = off
+as $$
+  select exists (
+    select
+    from mdm.ddm_entity e
+    where e.tenant_id = p_tenant_id
+      and e.entity_type_id = p_type_id
+    order by e.entity_key
+    offset p_count);
+$$;
+
+-- Returns the entities of a tenant and type.
+create or replace function mdm._list_entities(p_tenant_id uuid, p_type_id uuid)
 returns table (entity_key text, id uuid)
 language sql
 stable
@@ -37,8 +56,7 @@ as $$
   from mdm.ddm_entity e
   where e.tenant_id = p_tenant_id
     and e.entity_type_id = p_type_id
-  order by e.entity_key
-  limit p_limit;
+  order by e.entity_key;
 $$;
 
 -- Returns a key in lower case and Unicode NFC, without white space and final zeros.
@@ -100,7 +118,7 @@ begin
   v_others := array(select unnest(p_keys) except select unnest(v_keys));
 
   if v_others <> '{}' and not mdm._has_stem_index() then
-    return query select e.entity_key, e.id from mdm._list_entities(p_tenant_id, p_type_id, null) e;
+    return query select e.entity_key, e.id from mdm._list_entities(p_tenant_id, p_type_id) e;
     return;
   end if;
   return query select e.entity_key, e.id from unnest(v_keys, v_ids) e (entity_key, id);

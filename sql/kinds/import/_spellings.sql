@@ -87,28 +87,20 @@ as $$
     where r.import_id = p_import.id
       and r.status = 'pending'
   ),
-  -- Reading four entities costs about as much as looking one up. So a large import reads its type, and a small one asks
-  -- for its keys.
-  budget as materialized (
-    select 4 * count(*) as entities
-    from given g
-  ),
-  listed as materialized (
-    select e.entity_key as key, e.id
-    from mdm._list_entities(p_import.tenant_id, p_type_id, (select b.entities from budget b) + 1) e
-  ),
+  -- Reading two entities costs about as much as looking one up. So a large import reads its type, and a small one asks
+  -- for its keys, in the order of the index.
   strategy as materialized (
-    select count(*) > (select b.entities from budget b) as looks_up
-    from listed l
+    select mdm._has_more_entities(p_import.tenant_id, p_type_id, 2 * count(*)) as looks_up
+    from given g
   ),
   found as materialized (
     select e.entity_key as key, e.id
     from mdm._find_spellings(p_import.tenant_id, p_type_id,
-      array(select distinct g.key from given g where g.clean <> ''), (select s.is_padded from source s)) e
+      array(select distinct g.key from given g where g.clean <> '' order by 1), (select s.is_padded from source s)) e
   ),
   known as (
-    select l.key, l.id
-    from listed l
+    select l.entity_key as key, l.id
+    from mdm._list_entities(p_import.tenant_id, p_type_id) l
     where not (select s.looks_up from strategy s)
     union all
     select f.key, f.id
@@ -124,13 +116,13 @@ as $$
       where r.import_id = i.id
         and r.row_no > i.last_row_no
         and r.status = 'pending'
+        and case
+          when (select s.is_padded from source s) or not (select s.looks_up from strategy s) then true
+          else exists (select g.key from given g where g.clean <> '' except select f.key from found f)
+        end
       offset 0) r
     where i.status in ('running', 'failed')
       and i.rows_total is not null
-      and case
-        when (select s.is_padded from source s) or not (select s.looks_up from strategy s) then true
-        else exists (select g.key from given g where g.clean <> '' except select f.key from found f)
-      end
   ),
   candidates as (
     select g.row_no, g.key as given_key, k.key, k.id,

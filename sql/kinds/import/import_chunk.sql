@@ -19,6 +19,7 @@ set plan_cache_mode = force_generic_plan
 set client_min_messages = warning
 as $$
 declare
+  c_small_upload constant int := 10000;
   v_limit int := coalesce(p_limit, 1000);
   v_import mdm.aa_import;
   v_earlier record;
@@ -80,7 +81,8 @@ begin
     error = null,
     completed_at = null
   where i.id = v_import.id;
-  is_last := v_rows < v_limit;
+  -- The report reads the whole upload. Unless that is small, it gets a call of its own, which locks no entity.
+  is_last := v_rows = 0 or (v_rows < v_limit and v_until <= c_small_upload);
   if is_last then
     perform mdm._end_import(v_import.id);
   end if;

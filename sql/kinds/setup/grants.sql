@@ -31,6 +31,7 @@ to mdm_producer, mdm_platform;
 grant execute on function mdm.list_imports(uuid, uuid, int) to mdm_monitor, mdm_admin;
 grant execute on function
   mdm.import_blocker(bigint, bigint),
+  mdm.import_needs_whole_upload(bigint, bigint, int),
   mdm.import_chunk(bigint, bigint, int, text),
   mdm.fail_import(bigint, bigint, text)
 to mdm_worker;

@@ -72,6 +72,7 @@ set mdm.objects_of_kinds = '
   routine _gin_index 1 text;
   routine _gin_index_name 1 text;
   routine _has_begun_build 1 text;
+  routine _has_more_entities 3 uuid uuid int8;
   routine _has_new_events 1 timestamptz;
   routine _has_stem_index 0;
   routine _holds_lease 2 int8 int8;
@@ -90,7 +91,7 @@ set mdm.objects_of_kinds = '
   routine _leftover_indexes 0;
   routine _leftover_warnings 1 text;
   routine _link_rows 1 aa_import;
-  routine _list_entities 3 uuid uuid int8;
+  routine _list_entities 2 uuid uuid;
   routine _lock_chunk 1 _uuid;
   routine _lock_due_deliveries 5 int8 int4 int4 _uuid _timestamptz;
   routine _lock_import 2 int8 int8;
@@ -182,6 +183,7 @@ set mdm.objects_of_kinds = '
   routine import_attributes 1 text;
   routine import_blocker 2 int8 int8;
   routine import_chunk 2 int8 int8 int4 text;
+  routine import_needs_whole_upload 2 int8 int8 int4;
   routine import_progress 1 uuid;
   routine import_rejected_rows 1 uuid;
   routine import_rejects 1 uuid;

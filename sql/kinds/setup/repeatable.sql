@@ -42,6 +42,7 @@
 \ir ../import/_passes.sql
 \ir ../import/enqueue_bulk_import.sql
 \ir ../import/import_blocker.sql
+\ir ../import/import_needs_whole_upload.sql
 \ir ../import/import_chunk.sql
 \ir ../import/fail_import.sql
 \ir ../import/import_attributes.sql

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from contextlib import nullcontext
 from datetime import datetime, timedelta
+from itertools import chain
 from typing import Any, Final, NamedTuple, cast
 from uuid import UUID
 
@@ -12,9 +14,15 @@ import psycopg
 from psycopg.rows import args_row, tuple_row
 
 from jobrunner.job import Job
+from jobrunner.kinds.bulk_import.timeouts import whole_upload_timeout
 
 # The one table that clients write directly, as the manual tells upload endpoints to.
 STAGING: Final = "mdm.aa_import_row (import_id, row_no, entity_key, attributes)"
+# The most that one COPY takes. A statement_timeout also counts the time in which the client reads the file.
+COPY_ROWS: Final = 5000
+COPY_CHARACTERS: Final = 1_000_000
+
+StagedRow = tuple[int, str | None, str]
 
 
 class ImportChunk(NamedTuple):
@@ -27,10 +35,13 @@ class ImportChunk(NamedTuple):
 
 def import_chunk(conn: psycopg.Connection[Any], job: Job, limit: int, reject: str | None) -> ImportChunk:
     """Check and store the next `limit` rows of the upload. `reject` says why the next row cannot be stored."""
-    [chunk] = conn.cursor(row_factory=args_row(ImportChunk)).execute(
-        "select rows_imported, rows_rejected, is_last from mdm.import_chunk(%s, %s, %s, %s)",
-        (job.id, job.lease_no, limit, reject),
-    )
+    query = "select mdm.import_needs_whole_upload(%s, %s, %s)"
+    [(needs_whole_upload,)] = conn.cursor(row_factory=tuple_row).execute(query, (job.id, job.lease_no, limit))
+    with whole_upload_timeout(conn) if needs_whole_upload else nullcontext():
+        [chunk] = conn.cursor(row_factory=args_row(ImportChunk)).execute(
+            "select rows_imported, rows_rejected, is_last from mdm.import_chunk(%s, %s, %s, %s)",
+            (job.id, job.lease_no, limit, reject),
+        )
     return chunk
 
 
@@ -118,7 +129,7 @@ def stage_rows(
     tenant_id: UUID,
     type_id: UUID,
     name: str,
-    rows: Iterable[tuple[int, str | None, str]],
+    rows: Iterable[StagedRow],
 ) -> UUID:
     """Create an import and copy its rows."""
     cursor = conn.cursor(row_factory=tuple_row)
@@ -127,10 +138,22 @@ def stage_rows(
     if not _can_copy_rows(conn):
         cursor.executemany(f"insert into {STAGING} values (%s, %s, %s, %s)", (prefix + row for row in rows))
         return cast(UUID, import_id)
-    with cursor.copy(f"copy {STAGING} from stdin") as copy:
-        for row in rows:
-            copy.write_row(prefix + row)
+    remaining = iter(rows)
+    for first in remaining:
+        with cursor.copy(f"copy {STAGING} from stdin") as copy:
+            for row in _one_copy(chain([first], remaining)):
+                copy.write_row(prefix + row)
     return cast(UUID, import_id)
+
+
+def _one_copy(rows: Iterator[StagedRow]) -> Iterator[StagedRow]:
+    """Take as many rows as fit in one COPY."""
+    characters = 0
+    for count, row in enumerate(rows, 1):
+        yield row
+        characters += len(row[2])
+        if count >= COPY_ROWS or characters >= COPY_CHARACTERS:
+            return
 
 
 def configure_import(
@@ -168,19 +191,22 @@ def list_imports(
 
 def preview_import(conn: psycopg.Connection[Any], import_id: UUID) -> dict[str, Any]:
     """Return the report that an upload would get, with its first rejected rows."""
-    [(report,)] = conn.cursor(row_factory=tuple_row).execute("select mdm.preview_import(%s)", (import_id,))
+    with whole_upload_timeout(conn):
+        [(report,)] = conn.cursor(row_factory=tuple_row).execute("select mdm.preview_import(%s)", (import_id,))
     return cast(dict[str, Any], report)
 
 
 def first_rejects(conn: psycopg.Connection[Any], import_id: UUID, limit: int) -> list[tuple[int, str]]:
     """Return the line and reason of the first rows that the job rejected."""
     query = "select row_no, error from mdm.import_rejects(%s) limit %s"
-    return conn.cursor(row_factory=tuple_row).execute(query, (import_id, limit)).fetchall()
+    with whole_upload_timeout(conn):
+        return conn.cursor(row_factory=tuple_row).execute(query, (import_id, limit)).fetchall()
 
 
 def has_rejected_rows(conn: psycopg.Connection[Any], import_id: UUID) -> bool:
     """Return whether any rejected row of an import is still stored."""
-    return conn.execute("select from mdm.import_rejects(%s) limit 1", (import_id,)).fetchone() is not None
+    with whole_upload_timeout(conn):
+        return conn.execute("select from mdm.import_rejects(%s) limit 1", (import_id,)).fetchone() is not None
 
 
 def rejected_rows(conn: psycopg.Connection[Any], import_id: UUID) -> Generator[RejectedRow, None, None]:
@@ -190,4 +216,5 @@ def rejected_rows(conn: psycopg.Connection[Any], import_id: UUID) -> Generator[R
         from mdm.export_import_rejects(%s)
         order by row_no
     """
-    yield from conn.cursor(row_factory=args_row(RejectedRow)).stream(query, (import_id,))
+    with whole_upload_timeout(conn):
+        yield from conn.cursor(row_factory=args_row(RejectedRow)).stream(query, (import_id,))

@@ -14,6 +14,7 @@ drop function if exists
   mdm._begin_import(mdm.aa_import),
   mdm._convert_rows(mdm.aa_import, int),
   mdm._import_problems(mdm.aa_import, int),
+  mdm._list_entities(uuid, uuid, bigint),
   mdm._match_keys(mdm.aa_import, uuid, text),
   mdm._read_chunk(mdm.aa_import, int),
   mdm._resolve_keys(mdm.aa_import),
