@@ -17,10 +17,11 @@ as $$
   select mdm._require_import_access() where not mdm._caller_may_read('mdm.v_job_dlq');
   select mdm.require_visible_rows('{aa_import, aa_tenant, ddm_entity_type, ddm_entity_type_attribute}');
 
-  select n.id, coalesce(nullif(t.name, ''), t.id::text), y.type_key, to_jsonb(i) ->> 'file_name', i.status::text,
-    n.submitted_at, s.job_id,
+  select n.id, coalesce(nullif(t.name, ''), t.id::text), y.type_key, to_jsonb(i) ->> 'file_name',
+    case when a.error is null then i.status::text else 'failed' end, n.submitted_at, s.job_id,
     case when i.status in ('pending', 'failed') then (select e.import_id from mdm._earlier_import(i) e) end,
-    coalesce(s.is_merge, false), coalesce(s.exact_keys, false), i.rows_imported, i.rows_rejected, i.error,
+    coalesce(s.is_merge, false), coalesce(s.exact_keys, false), i.rows_imported, i.rows_rejected,
+    coalesce(a.error, i.error),
     coalesce(i.report, s.progress)
       - case when mdm._caller_may_read('mdm.aa_import_row') then '{}' else '{changes, errors}' end::text[],
     case when mdm._caller_may_read('mdm.aa_import_row') then s.source end
@@ -39,10 +40,12 @@ as $$
   join mdm.aa_tenant t on t.id = i.tenant_id
   join mdm.ddm_entity_type y on y.id = i.entity_type_id
   left join mdm.aa_import_state s on s.import_id = i.id
+  cross join lateral mdm._find_abandonment(i, n.submitted_at) a (error)
   order by n.submitted_at desc nulls last, n.id;
 $$;
 
 comment on function mdm.list_imports(uuid, uuid, int) is
   'Lists imports, newest first, or returns one. waits_for is the earlier import that must finish before it starts. '
+  'An import whose job was cancelled has the status failed at once, with the reason in error. '
   'report holds the counts so far until the import is done. Without SELECT on aa_import_row, an operator gets no '
   'source, and a report without changes and errors. Errors: MJ007 the caller is no operator and lacks that privilege.';

@@ -13,6 +13,7 @@ as $$
 declare
   v_job_ids bigint[] := p_job_ids;
   v_min_result int := 0;
+  v_last_jobs jsonb;  -- by import
   v_ids uuid[];
   v_count int;
 begin
@@ -21,22 +22,22 @@ begin
   if p_job_ids is null then
     select d.o_ids, d.o_min_result into v_job_ids, v_min_result from mdm._take_dead_jobs('bulk_import') d;
   end if;
-  v_job_ids := array(
-    select d.id
-    from mdm.aa_job d
-    where d.id = any (v_job_ids)
-      and d.job_kind = 'bulk_import'
-      and (
-        select i.tenant_id = d.tenant_id and i.status in ('pending', 'running')
-        from mdm.aa_import i
-        where i.id = mdm._uuid_of(d.payload ->> 'import_id')));
+  select array_agg(d.id), jsonb_object_agg(mdm._uuid_of(d.payload ->> 'import_id'), d.id order by d.completed_at)
+  into v_job_ids, v_last_jobs
+  from mdm.aa_job d
+  where d.id = any (v_job_ids)
+    and d.job_kind = 'bulk_import'
+    and (
+      select i.tenant_id = d.tenant_id and i.status in ('pending', 'running')
+      from mdm.aa_import i
+      where i.id = mdm._uuid_of(d.payload ->> 'import_id'));
   v_ids := mdm._abandoned_objects('bulk_import', 'import_id', v_job_ids, p_job_ids);
   if p_job_ids is null then
     v_ids := array(select i.id from mdm.aa_import i where i.id = any (v_ids) for no key update skip locked);
   end if;
   update mdm.aa_import i
   set status = 'failed',
-    error = coalesce(i.error, 'the import job ended without a result'),
+    error = mdm._describe_abandonment(i, (v_last_jobs ->> i.id::text)::bigint),
     -- NULL: this pass has not started, so a replay starts it
     rows_total = case when i.status = 'running' then i.rows_total end,
     completed_at = clock_timestamp()

@@ -55,6 +55,7 @@ set mdm.objects_of_kinds = '
   routine _delete_gone_marks 1 _uuid;
   routine _delete_next_gone_marks 0;
   routine _delete_old_events 5 timestamptz timestamptz timestamptz int4 int4;
+  routine _describe_abandonment 2 aa_import int8;
   routine _describe_repeat 4 text jsonb int4 jsonb;
   routine _earlier_import 1 aa_import;
   routine _email_suppressed 2 uuid text;
@@ -63,6 +64,7 @@ set mdm.objects_of_kinds = '
   routine _enqueue_leftover_drops 0;
   routine _entity_search_vector 2 jsonb _text;
   routine _entity_writers 0;
+  routine _find_abandonment 2 aa_import timestamptz;
   routine _find_entities 3 uuid uuid _text;
   routine _find_spellings 4 uuid uuid _text bool;
   routine _fold_boolean_word 1 text;

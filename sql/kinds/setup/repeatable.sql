@@ -52,6 +52,7 @@
 \ir ../import/check_import.sql
 \ir ../import/preview_import.sql
 \ir ../import/submit_import.sql
+\ir ../import/_abandonment.sql
 \ir ../import/list_imports.sql
 \ir ../import/export_import_rejects.sql
 \ir ../import/import_rejected_rows.sql

@@ -67,6 +67,18 @@ def test_dry_run_predicts_what_wait_reports(
     assert out.endswith(f"{summary} rejected\n")
 
 
+def test_wait_reports_a_cancellation_with_its_reason(conn: Connection, command: Any) -> None:
+    def cancel() -> None:
+        [claimed] = eventually(lambda: claim(conn, "bulk_import"))
+        call(conn, "cancel_job", job_id=claimed["id"], reason="wrong file")
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(cancel)
+        code, _, err = command(CLEAN, "--wait")
+    assert code == 1
+    assert "the import job was cancelled: wrong file" in err
+
+
 def test_wait_reports_a_failed_import(conn: Connection, command: Any) -> None:
     def give_up() -> None:
         [claimed] = eventually(lambda: claim(conn, "bulk_import"))

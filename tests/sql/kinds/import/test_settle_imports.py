@@ -178,3 +178,61 @@ def test_bound_login_settles_its_own_tenants_only(
     )
     bound.execute("select mdm.cleanup_step()")
     assert (state(conn, own), state(conn, others)) == ("failed", "running")
+
+
+def shown(conn: Connection, import_id: UUID) -> tuple[str, str | None]:
+    """The status and error, on which both functions must agree."""
+    [listed] = call(conn, "list_imports", import_id=import_id)
+    [progress] = call(conn, "import_progress", import_id=import_id)
+    assert progress.items() <= listed.items()
+    return listed["status"], listed["error"]
+
+
+@pytest.mark.parametrize("stage", ["queued", "queued without the trigger", "retrying", "running"])
+@pytest.mark.parametrize(("reason", "ending"), [("wrong file", ": wrong file"), (None, "")])
+def test_cancellation_shows_at_once_as_maintenance_will_store_it(conn, connect, tenant, thing, stage, reason, ending):
+    import_id = upload_many(conn, tenant, thing, 20)
+    job_id = value(conn, "select id from mdm.aa_job where job_kind = 'bulk_import'")
+    other = upload_many(conn, tenant, thing, 1)
+    if stage == "running":
+        chunk(conn, claim_one(conn, "bulk_import"))
+    elif stage == "retrying":
+        fail(conn, claim_one(conn, "bulk_import"))
+    elif stage == "queued without the trigger":
+        conn.execute("delete from mdm.aa_import_state")
+    call(conn, "cancel_job", job_id=job_id, reason=reason)
+    platform = connect(role="mdm_platform")
+    expected = ("failed", f"the import job was cancelled{ending}")
+    assert shown(platform, import_id) == expected
+    assert shown(platform, other) == ("pending", None)
+    assert value(conn, SETTLE) == 1
+    assert shown(platform, import_id) == expected
+
+
+def test_import_that_is_submitted_again_shows_only_its_last_cancellation(conn, tenant, thing):
+    import_id = upload_many(conn, tenant, thing, 1)
+    for reason in ("first", "second"):
+        conn.execute("update mdm.aa_import set status = 'pending', completed_at = null")
+        assert shown(conn, import_id)[0] == "pending"
+        call(conn, "cancel_job", job_id=claim_one(conn, "bulk_import")["id"], reason=reason)
+        assert shown(conn, import_id) == ("failed", f"the import job was cancelled: {reason}")
+        conn.execute(SETTLE)
+        assert the_import(conn, import_id)["error"].endswith(reason)
+
+
+def test_import_of_a_killed_job_shows_as_failed_at_once(conn, tenant, thing):
+    import_id = upload_many(conn, tenant, thing, 20)
+    kill(conn, 1)
+    assert shown(conn, import_id) == ("failed", "the import job ended without a result")
+
+
+@pytest.mark.parametrize("role", ["mdm_producer", "mdm_worker"])
+def test_progress_needs_no_privilege_to_list_imports(conn, tenant, thing, role):
+    import_id = upload_many(conn, tenant, thing, 1)
+    with conn.transaction(force_rollback=True):
+        conn.execute(f"""grant select on mdm.aa_import to {role};
+            grant execute on function mdm.import_progress to {role};
+            set local role {role}""")
+        [progress] = call(conn, "import_progress", import_id=import_id)
+        assert progress["status"] == "pending"
+        assert call(conn, "import_progress", import_id=tenant) == []
