@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Generator, Iterable, Iterator, Mapping
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from datetime import datetime, timedelta
 from itertools import chain
 from typing import Any, Final, NamedTuple, cast
@@ -14,7 +14,6 @@ import psycopg
 from psycopg.rows import args_row, tuple_row
 
 from jobrunner.job import Job
-from jobrunner.kinds.bulk_import.timeouts import whole_upload_timeout
 
 # The one table that clients write directly, as the manual tells upload endpoints to.
 STAGING: Final = "mdm.aa_import_row (import_id, row_no, entity_key, attributes)"
@@ -23,6 +22,31 @@ COPY_ROWS: Final = 5000
 COPY_CHARACTERS: Final = 1_000_000
 
 StagedRow = tuple[int, str | None, str]
+
+WHOLE_UPLOAD_MILLISECONDS: Final = 4 * 3600 * 1000
+
+_READ_TIMEOUTS: Final = """select (extract(epoch from current_setting('statement_timeout')::interval) * 1000)::int,
+    (extract(epoch from current_setting('lock_timeout')::interval) * 1000)::int"""
+_SET_TIMEOUTS: Final = (
+    "select set_config('statement_timeout', %s::text, true), set_config('lock_timeout', %s::text, true)"
+)
+
+
+@contextmanager
+def whole_upload_timeout(conn: psycopg.Connection[Any]) -> Iterator[None]:
+    """Lengthen the caller's statement_timeout, if there is one, for this block. It still limits each wait for a lock.
+
+    An SQL function cannot do this for itself, because the timer of its statement is already running.
+    """
+    cursor = conn.cursor(row_factory=tuple_row)
+    [(statement_ms, lock_ms)] = cursor.execute(_READ_TIMEOUTS)
+    if not 0 < statement_ms < WHOLE_UPLOAD_MILLISECONDS:
+        yield
+        return
+    with conn.transaction():  # local settings are safe behind a pooler, and an error restores them
+        cursor.execute(_SET_TIMEOUTS, (WHOLE_UPLOAD_MILLISECONDS, min(lock_ms or statement_ms, statement_ms)))
+        yield
+        cursor.execute(_SET_TIMEOUTS, (statement_ms, lock_ms))
 
 
 class ImportChunk(NamedTuple):

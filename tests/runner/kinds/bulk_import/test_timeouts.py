@@ -12,7 +12,6 @@ from factories.uploads import add_attribute, claimed_import, counts, upload, upl
 from handlers.context import run
 from jobrunner.kinds.bulk_import import db, import_file
 from jobrunner.kinds.bulk_import.handler import FIRST_ROWS, bulk_import
-from jobrunner.kinds.bulk_import.timeouts import whole_upload_timeout
 
 TIMEOUTS = "select current_setting('statement_timeout') || ' ' || current_setting('lock_timeout')"
 
@@ -51,10 +50,10 @@ def watch(conn, tenant, thing):
 def test_timeout_is_never_shortened_and_always_restored(connect, autocommit, own, lengthened):
     conn = connect(autocommit=autocommit)
     conn.execute("set statement_timeout = '{}'; set lock_timeout = '{}'".format(*own.split()))
-    with whole_upload_timeout(conn):
+    with db.whole_upload_timeout(conn):
         assert value(conn, TIMEOUTS) == lengthened
     assert value(conn, TIMEOUTS) == own
-    with suppress(KeyError), whole_upload_timeout(conn):
+    with suppress(KeyError), db.whole_upload_timeout(conn):
         raise KeyError
     assert value(conn, TIMEOUTS) == own
 
