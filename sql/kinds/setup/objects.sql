@@ -185,6 +185,7 @@ set mdm.objects_of_kinds = '
   routine import_attributes 1 text;
   routine import_blocker 2 int8 int8;
   routine import_chunk 2 int8 int8 int4 text;
+  routine import_data_types 1 uuid;
   routine import_needs_whole_upload 2 int8 int8 int4;
   routine import_progress 1 uuid;
   routine import_rejected_rows 1 uuid;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -12,7 +13,8 @@ from factories.entities import make_type
 from factories.jobs import Connection, claim_one, make_tenant, value
 from factories.uploads import add_attribute, outcomes
 from handlers.context import run
-from jobrunner.kinds.bulk_import import ReadOptions, import_file
+from jobrunner.kinds.bulk_import import ReadOptions, db, import_file
+from jobrunner.kinds.bulk_import.export import export_rejects
 from jobrunner.kinds.bulk_import.handler import bulk_import
 
 HEADER = ["code", "name", "area_km2", "founded", "capital"]
@@ -43,7 +45,7 @@ def register_cities(conn: Connection) -> UUID:
     return make_tenant(conn, "Acme")
 
 
-def stage(conn: Connection, file: Any, key: str = "code", **options: Any) -> UUID:
+def stage(conn: Connection, file: Any, key: str | list[str] = "code", **options: Any) -> UUID:
     source = io.BytesIO(file) if isinstance(file, bytes) else file
     return import_file(
         conn, source, tenant="Acme", entity_type="city", key=key, options=ReadOptions(**options)
@@ -55,6 +57,18 @@ def imported(conn: Connection, file: Any, **options: Any) -> list[str | None]:
     import_id = stage(conn, file, **options)
     run(bulk_import, conn, claim_one(conn, "bulk_import"))
     return [error for _, error in outcomes(conn, import_id)]
+
+
+def corrected_rejects(conn: Connection, folder: Path, wrong: bytes, right: bytes) -> bytes:
+    """The rejects file of the latest import, with a text replaced."""
+    [latest] = db.list_imports(conn)
+    export_rejects(conn, latest, folder / "rejects.csv")
+    return (folder / "rejects.csv").read_bytes().replace(wrong, right)
+
+
+def stored(conn: Connection, attribute: str) -> dict[str, str]:
+    """The JSON text of an attribute, by entity key."""
+    return dict(conn.execute("select entity_key, (attributes -> %s)::text from mdm.ddm_entity", (attribute,)))
 
 
 def nothing_is_stored(conn: Connection) -> bool:

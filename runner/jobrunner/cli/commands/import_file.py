@@ -24,6 +24,7 @@ from jobrunner.kinds.bulk_import.staging import UnknownTenant, UnknownType, Uplo
 
 POLL_SECONDS: Final = 0.2
 PROGRESS_SECONDS: Final = 2.0
+KEY_PART_HINT: Final = "for a key of several columns, pass --key-part for each"
 
 
 def import_command(
@@ -31,7 +32,14 @@ def import_command(
     file: Annotated[Path, typer.Argument(help="A CSV, TSV, xlsx or JSON file; - reads stdin.")],
     tenant: Annotated[str, typer.Option(help="Name or id of the tenant.")],
     entity_type: Annotated[str, typer.Option("--type", metavar="KEY", help="Key of the entity type.")],
-    key: Annotated[str, typer.Option(metavar="COLUMN", help="The column that identifies an entity.")],
+    key: Annotated[
+        str | None,
+        typer.Option(metavar="COLUMN", help="The column that identifies an entity. Give this or --key-part."),
+    ] = None,
+    key_part: Annotated[
+        list[str] | None,
+        typer.Option(metavar="COLUMN", help="A column of a key that has several. Repeat it, always in the same order."),
+    ] = None,
     merge: Annotated[
         bool, typer.Option("--merge", help="Keep the attributes that have no column. Default: erase them.")
     ] = False,
@@ -82,6 +90,7 @@ def import_command(
     as_json: AsJson = False,
 ) -> None:
     """Import a file as entities. With --wait or --dry-run, exit with code 1 if rows are rejected."""
+    keys = _key_columns(key, key_part)
     renamings = [_renaming(text) for text in rename or []]
     repeats = _repeat_warnings(context, renamings)
     _tell("warning", repeats)
@@ -110,7 +119,7 @@ def import_command(
         connection = stack.enter_context(import_session(dsn)).connection()
         try:
             upload = stack.enter_context(
-                open_upload(connection, source, tenant, entity_type, key, options, merge=merge, exact_keys=exact_keys)
+                open_upload(connection, source, tenant, entity_type, keys, options, merge=merge, exact_keys=exact_keys)
             )
         except (UnknownTenant, UnknownType) as error:
             raise _with_choices(connection, error) from None
@@ -134,6 +143,16 @@ def import_command(
             say(enqueued, asdict(staged), as_json=as_json)
 
 
+def _key_columns(key: str | None, parts: list[str] | None) -> list[str]:
+    if key is not None and parts:
+        raise UsageError(f"--key and --key-part cannot be combined: {KEY_PART_HINT}")
+    if key is not None:
+        return [key]
+    if not parts:
+        raise UsageError(f"--key is missing: name the column that identifies an entity; {KEY_PART_HINT}")
+    return parts
+
+
 def _renaming(text: str) -> tuple[str, str]:
     column, separator, attribute = text.rpartition("=")
     if not separator:
@@ -145,7 +164,10 @@ def _repeat_warnings(context: typer.Context, renamings: list[tuple[str, str]]) -
     """Name each option that a later one overrides. Values are left out, because a DSN may hold a password."""
     last = dict(renamings)
     renamed = dict.fromkeys(f"--rename {column!r}" for column, attribute in renamings if attribute != last[column])
-    return [f"{option} is repeated, and only the last one counts" for option in (*repeated_options(context), *renamed)]
+    return [
+        f"{option} is repeated, and only the last one counts" + (f"; {KEY_PART_HINT}" if option == "--key" else "")
+        for option in (*repeated_options(context), *renamed)
+    ]
 
 
 def _tell(label: str, messages: list[str]) -> None:

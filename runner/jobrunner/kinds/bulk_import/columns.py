@@ -7,18 +7,20 @@ import unicodedata
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
-from typing import Any
+from typing import Any, Final
 
 from jobrunner.kinds.bulk_import.db import Attribute
 from jobrunner.kinds.bulk_import.options import ImportFileError, ReadOptions
 from jobrunner.kinds.bulk_import.table import Row, Table, numbered
+
+JSON_TYPES: Final = ("json", "money")
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
     """The role of each column, by its position."""
 
-    key: int
+    keys: tuple[int, ...]  # the parts of the key, in their order
     attributes: dict[int, Attribute]
     ignored: frozenset[int]
     missing: list[str]  # the attributes without a column
@@ -26,25 +28,29 @@ class Layout:
     @property
     def assigned(self) -> set[int]:
         """The columns that have any role."""
-        return {self.key, *self.attributes, *self.ignored}
+        return {*self.keys, *self.attributes, *self.ignored}
 
 
 class ColumnMatcher:
     """Matches headers regardless of case, spaces, hyphens and underscores. An exact spelling wins."""
 
-    def __init__(self, attributes: Sequence[Attribute], key: str, options: ReadOptions) -> None:
+    def __init__(self, attributes: Sequence[Attribute], key: str | Sequence[str], options: ReadOptions) -> None:
         self._attributes = attributes
-        self._key = key
+        if not isinstance(key, Sequence):
+            raise TypeError(f"key must be a header or a list of headers, got {key!r}")
+        self._keys = [key] if isinstance(key, str) else list(key)
+        if not self._keys:
+            raise ImportFileError("the key has no column: name at least one")
         self._options = options
-        self.key_name = fold(key)
+        self.key_names = frozenset(map(fold, self._keys))
         self.header_line = options.header_line
         self._renamed = {fold(header): target for header, target in options.rename.items()}
         self._known = {fold(name) for one in attributes for name in (one.key, one.name) if name} | set(self._renamed)
 
     def score(self, cells: Sequence[Any]) -> int:
-        """Rate a row as a header: 0 without the key column, otherwise the number of columns it names."""
+        """Rate a row as a header: 0 if it lacks a key column, otherwise the number of columns it names."""
         names = {fold(str(cell)) for cell in cells}
-        return len(names & (self._known | {self.key_name})) if self.key_name in names else 0
+        return len(names & (self._known | self.key_names)) if self.key_names <= names else 0
 
     def best_score(self, rows: Iterable[Row]) -> int:
         """Return the score of the likeliest header among the rows."""
@@ -68,35 +74,44 @@ class ColumnMatcher:
 
     def takes_json(self, name: str) -> bool:
         """Whether a column other than the key goes to an attribute whose values are JSON."""
-        return fold(name) != self.key_name and [one.data_type for one in self._candidates(name)] == ["json"]
+        found = self._candidates(name)
+        return fold(name) not in self.key_names and len(found) == 1 and found[0].data_type in JSON_TYPES
 
     def no_header(self, rows: Iterable[Sequence[Any]]) -> ImportFileError:
         """Return the error for a file in which no row names the key column."""
         filled = ([str(cell) for cell in row if cell] for row in rows)
-        likeliest = max(filled, key=lambda row: (len(self._known & set(map(fold, row))), len(row)), default=[])
+        known = self._known | self.key_names
+        likeliest = max(filled, key=lambda row: (len(known & set(map(fold, row))), len(row)), default=[])
+        missing = listed([key for key in self._keys if fold(key) not in map(fold, likeliest)])
+        option = "--key" if len(self._keys) == 1 else "--key-part"
         if self.header_line:
             return ImportFileError(
-                f"line {self.header_line} has no column {self._key!r}, but {listed(likeliest)}: "
-                "correct --key or --header-line"
+                f"line {self.header_line} has no column {missing}, but {listed(likeliest)}: "
+                f"correct {option} or --header-line"
             )
         if not likeliest:
             return ImportFileError("the file is empty: it needs a header and at least one row")
-        return ImportFileError(f"the file has no column {self._key!r}: set --key to one of {listed(likeliest)}")
+        return ImportFileError(f"the file has no column {missing}: set {option} to one of {listed(likeliest)}")
 
-    def key_position(self, header: Sequence[str]) -> int:
-        """Return the key column. Raises ImportFileError if there are several."""
-        keys = [position for position, name in enumerate(header) if name == self._key]
-        keys = keys or [position for position, name in enumerate(header) if fold(name) == self.key_name]
-        if len(keys) > 1:
-            raise ImportFileError(f"the key column {self._key!r} appears more than once: remove or rename one")
-        if not keys:
-            raise self.no_header([header])
-        return keys[0]
+    def key_positions(self, header: Sequence[str]) -> tuple[int, ...]:
+        """Return the column of each part of the key. Raises ImportFileError unless each has exactly one."""
+        positions: list[int] = []
+        for key in self._keys:
+            found = [position for position, name in enumerate(header) if name == key]
+            found = found or [position for position, name in enumerate(header) if fold(name) == fold(key)]
+            if len(found) > 1:
+                raise ImportFileError(f"the key column {key!r} appears more than once: remove or rename one")
+            if not found:
+                raise self.no_header([header])
+            if found[0] in positions:
+                raise ImportFileError(f"--key-part names column {key!r} twice: name each column once")
+            positions += found
+        return tuple(positions)
 
     def layout(self, table: Table, also_ignore: Collection[str], *, merge: bool) -> Layout:
         """Assign the columns. Raises ImportFileError if one is missing or appears twice."""
         header = table.header
-        key = self.key_position(header)
+        keys = self.key_positions(header)
         ignore = (*self._options.ignore, *also_ignore)
         ignored = {position for position, name in enumerate(header) if _is_among(name, ignore, header)}
         # A name stands for all columns that have it, except those that are renamed by their number.
@@ -106,7 +121,7 @@ class ColumnMatcher:
             if _is_among(name, ignore, header) and fold(header[position]) not in self._renamed
         }
         # A value beyond the last header may be a shifted cell, so Shape decides on it.
-        last_named = max(position for position, name in enumerate(header) if name or position == key)
+        last_named = max(position for position, name in enumerate(header) if name or position in keys)
         attributes: dict[int, Attribute] = {}
         for position, name in enumerate(header):
             attribute = None if position in ignored else self._attribute(name)
@@ -125,7 +140,27 @@ class ColumnMatcher:
                 f"no column for the required {listed(required)}: the file has {listed(header)}; "
                 "add it, or pass --rename COLUMN=ATTRIBUTE or --merge"
             )
-        return Layout(key, attributes, frozenset(ignored), [one.key for one in missing])
+        return Layout(keys, attributes, frozenset(ignored), [one.key for one in missing])
+
+    def option_notes(self, table: Table, layout: Layout) -> list[str]:
+        """Name each column for which an option has no effect."""
+        options = self._options
+        present = set(map(fold, (*table.header, *table.field_names)))
+        named = {"--ignore": options.ignore, "--rename": options.rename, "--unformatted": options.unformatted}
+        notes = []
+        for option, names in named.items():
+            absent = [name for name in names if fold(name) not in present]
+            if absent:
+                notes.append(f"{option} has no effect on {listed(absent)}: the file has only {listed(table.header)}")
+        ignored = {fold(table.header[at]) for at in layout.ignored} - {
+            fold(table.header[at]) for at in layout.attributes
+        }
+        for name, target in options.rename.items():
+            if fold(name) in ignored:
+                notes.append(f"--rename has no effect on {name!r}, because that column is ignored")
+            elif target != self._renamed[fold(name)]:
+                notes.append(f"--rename {name!r} is repeated, and only the last one counts")
+        return notes
 
     def erasure_warnings(self, header: Sequence[str], layout: Layout) -> list[str]:
         """Name the attributes that an import erases unless it merges."""

@@ -137,7 +137,12 @@ def find_type(conn: psycopg.Connection[Any], type_key: str) -> tuple[UUID, list[
     """Return the id and the attributes of an entity type."""
     query = "select entity_type_id, attribute_key, name, data_type, required from mdm.import_attributes(%s)"
     rows = conn.cursor(row_factory=tuple_row).execute(query, (type_key,)).fetchall()
-    return (rows[0][0], [Attribute(*row[1:]) for row in rows if row[1] is not None]) if rows else None
+    if not rows:
+        return None
+    type_id = rows[0][0]
+    [(labels,)] = conn.cursor(row_factory=tuple_row).execute("select mdm.import_data_types(%s)", (type_id,))
+    attributes = [Attribute(*row[1:]) for row in rows if row[1] is not None]
+    return type_id, [one._replace(data_type="money") if labels.get(one.key) == "money" else one for one in attributes]
 
 
 def _can_copy_rows(conn: psycopg.Connection[Any]) -> bool:

@@ -22,19 +22,17 @@ Check = Callable[[str, Sequence[int], Sequence[Any]], str | None]  # gets a colu
 class DoubtfulRows:
     """Finds rows that may be a sum, a subheading or a footer. Each of them may also be a real entity."""
 
-    def __init__(self, key_position: int) -> None:
-        self._key_position = key_position
+    def __init__(self) -> None:
         self._last_key = ""
         self._has_values = False
         self._bare_rows = 0  # those with nothing but a key
         self._last_bare_row = ""
 
-    def observe(self, lines: Sequence[int], columns: Sequence[Sequence[Any]]) -> None:
+    def observe(self, lines: Sequence[int], keys: Sequence[Any], others: Sequence[Sequence[Any]]) -> None:
+        """Look at some rows. `others` has the imported columns that are not part of the key."""
         if not lines:
             return
-        keys = columns[self._key_position]
         self._last_key = str(keys[-1])
-        others = [cells for position, cells in enumerate(columns) if position != self._key_position]
         self._has_values = self._has_values or any(map(any, others))
         if any(map(all, others)):  # most batches have a column without gaps
             return

@@ -12,34 +12,34 @@ from uuid import uuid4
 
 import psycopg
 
-from jobrunner.errors import UsageError
 from jobrunner.kinds.bulk_import import db
 from jobrunner.kinds.bulk_import.files import Source
+from jobrunner.kinds.bulk_import.options import ImportFileError
 from jobrunner.kinds.bulk_import.rejects import FileLayout, layout_of_rows, write_rejects
 
 ENCODING: Final = "utf-8-sig"  # the byte order mark makes Excel read it as UTF-8
 
 
 def check_destination(path: Path, source: Source | None = None) -> None:
-    """Raise UsageError unless the rejects of `source` can be written there. Changes nothing."""
+    """Raise ImportFileError unless the rejects of `source` can be written there. Changes nothing."""
     if source is not None and _is_same_file(path, source):
-        raise UsageError("--rejects would overwrite the file being imported: choose another name")
+        raise ImportFileError("--rejects would overwrite the file being imported: choose another name")
     if path.suffix.lower() in (".xlsx", ".xls"):
-        raise UsageError("rejects are written as CSV: choose a name that ends in .csv")
+        raise ImportFileError("rejects are written as CSV: choose a name that ends in .csv")
     if path.is_dir():
-        raise UsageError(f"the rejects file {path} is a folder: add a file name")
+        raise ImportFileError(f"the rejects file {path} is a folder: add a file name")
     needed = [path] if path.exists() else []
     if not _is_stream(path):
         needed.append(path.resolve().parent)
     for one in needed:
         if not os.access(one, os.W_OK):
-            raise UsageError(f"the rejects file cannot be written: {one} is missing or read-only")
+            raise ImportFileError(f"the rejects file cannot be written: {one} is missing or read-only")
 
 
 def export_rejects(connection: psycopg.Connection[Any], found: db.Import, path: Path) -> int:
-    """Write the rejects file of an import, and return its number of rows. Raises UsageError if that fails."""
+    """Write the rejects file of an import, and return its number of rows. Raises ImportFileError if that fails."""
     if found.status == "done" and found.rows_rejected and not db.has_rejected_rows(connection, found.import_id):
-        raise UsageError(
+        raise ImportFileError(
             f"the rows of import {found.import_id} have been deleted, probably by their retention:"
             " use --dry-run --rejects on the original file"
         )
@@ -53,7 +53,7 @@ def export_rejects(connection: psycopg.Connection[Any], found: db.Import, path: 
         with _replacing(path) as out, closing(db.rejected_rows(connection, found.import_id)) as rows:
             return write_rejects(out, rows, layout, merge=found.is_merge, exact_keys=found.exact_keys)
     except OSError as error:
-        raise UsageError(f"the rejects file cannot be written: {error}") from None
+        raise ImportFileError(f"the rejects file cannot be written: {error}") from None
 
 
 def _is_same_file(path: Path, source: Source) -> bool:

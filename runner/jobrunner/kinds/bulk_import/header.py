@@ -39,9 +39,9 @@ def _opens_table(cells: Sequence[Any], below: Sequence[Any], header: Sequence[st
     known = matcher.known_names(header)
     if not matcher.score(cells) or fold(str(next(filter(None, below)))) in known:
         return False
-    others = [str(cell) for cell in cells if cell and fold(str(cell)) != matcher.key_name]
+    others = [str(cell) for cell in cells if cell and fold(str(cell)) not in matcher.key_names]
     is_above_key = any(
-        fold(str(cell)) == fold(name) == matcher.key_name for cell, name in zip(cells, header, strict=False)
+        fold(str(cell)) == fold(name) in matcher.key_names for cell, name in zip(cells, header, strict=False)
     )
     return any(fold(cell) in known or (is_above_key and NAME_LIKE.fullmatch(cell)) for cell in others)
 
@@ -52,7 +52,7 @@ class LaterHeaders:
     def __init__(self, table: Table, matcher: ColumnMatcher) -> None:
         self._table = table
         self._matcher = matcher
-        self._key = matcher.key_position(table.header)
+        self._keys = matcher.key_positions(table.header)
         self._names = folded_names(table.header)
         self._known = matcher.known_names(table.header)
         self._lookalike: Row | None = None  # the first row that resembles a header with other columns
@@ -65,7 +65,7 @@ class LaterHeaders:
         texts = fold("\0".join(map(str, chain.from_iterable(cells for _, cells in rows)))).split("\0")
         found = self._known.intersection(texts)
         kept = rows
-        if len(found) > 1 or self._matcher.key_name in found:
+        if len(found) > 1 or self._matcher.key_names <= found:
             kept = [row for row in rows if not self._is_repeat(row)]
         if self._lookalike and not self._matcher.header_line:
             line, cells = self._lookalike
@@ -85,7 +85,7 @@ class LaterHeaders:
         known = len(self._known.intersection(names))
         filled = sum(map(bool, names))
         is_header = 2 * known > max(filled, sum(map(bool, self._names))) or (
-            self._matcher.key_name in names and (2 * known >= filled or self._names_key(row[1]))
+            self._matcher.key_names.issubset(names) and (2 * known >= filled or self._names_key(row[1]))
         )
         if known < 2 or not is_header:
             return False
@@ -95,7 +95,7 @@ class LaterHeaders:
         return False
 
     def _names_key(self, cells: Sequence[Any]) -> bool:
-        return self._key < len(cells) and fold(str(cells[self._key])) == self._matcher.key_name
+        return {fold(str(cells[at])) for at in self._keys if at < len(cells)} == self._matcher.key_names
 
 
 def folded_names(cells: Iterable[Any]) -> list[str]:

@@ -1,4 +1,4 @@
-"""Merged cells share their value downwards, except in the key column. Sideways, they would fill other attributes."""
+"""Merged cells share their value downwards, but never a whole key. Sideways, they would fill other attributes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,9 @@ class MergedRange:
         return any(header[self.first_column + 1 : self.last_column + 1])
 
 
-def share_merged(rows: Iterator[Row], merged: list[MergedRange], header: list[str], key: int) -> Iterator[Row]:
+def share_merged(
+    rows: Iterator[Row], merged: list[MergedRange], header: list[str], keys: Sequence[int]
+) -> Iterator[Row]:
     """Copy the value of each of the sorted ranges down its first column."""
     waiting = merged[::-1]
     active: dict[MergedRange, object] = {}
@@ -47,19 +49,23 @@ def share_merged(rows: Iterator[Row], merged: list[MergedRange], header: list[st
         active = {one: value for one, value in active.items() if one.last_line >= line}
         shared = cells + [""] * (len(header) - len(cells))
         problem = None
+        inherited = {one.first_column for one in active if line > one.first_line}
         for one, value in active.items():
-            if one.covers(key) and one.is_sideways(header):
+            is_in_key = any(map(one.covers, keys))
+            if is_in_key and one.is_sideways(header):
                 problem = "a merged cell spans the key and other columns: split it, or remove the row"
-            elif one.covers(key) and line > one.first_line:
+            elif is_in_key and inherited.issuperset(keys):
                 problem = "the key cell is merged with the one above: give the row its own key, or remove it"
             elif one.first_column < len(header) and header[one.first_column]:
                 shared[one.first_column] = value
         yield line, Malformed(shared, problem) if problem else shared
 
 
-def merge_notes(merged: list[MergedRange], header: list[str], key: int) -> tuple[str, ...]:
+def merge_notes(merged: list[MergedRange], header: list[str], keys: Sequence[int]) -> tuple[str, ...]:
     """Describe the merges that share a value, and those that do not."""
-    others = [one for one in merged if not one.covers(key) and any(header[one.first_column : one.last_column + 1])]
+    others = [
+        one for one in merged if not all(map(one.covers, keys)) and any(header[one.first_column : one.last_column + 1])
+    ]
     effects = {
         "give their value to each of their rows": [one for one in others if one.last_line > one.first_line],
         "fill only their first column; split them to fill more": [one for one in others if one.is_sideways(header)],

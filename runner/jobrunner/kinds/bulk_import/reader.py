@@ -9,18 +9,19 @@ from dataclasses import dataclass
 from itertools import islice, zip_longest
 from typing import Any, Final
 
-from jobrunner.kinds.bulk_import.columns import ColumnMatcher, fold, listed
+from jobrunner.kinds.bulk_import.columns import JSON_TYPES, ColumnMatcher, fold, listed
 from jobrunner.kinds.bulk_import.doubts import KEY_CHECKS, TEXT_CHECKS, Check, DoubtfulRows
 from jobrunner.kinds.bulk_import.header import LaterHeaders
+from jobrunner.kinds.bulk_import.keys import join_key, key_part
 from jobrunner.kinds.bulk_import.number_formats import ColumnFormat
 from jobrunner.kinds.bulk_import.options import MAX_COLUMNS, ImportFileError, ReadOptions
-from jobrunner.kinds.bulk_import.rejects import FileLayout, unreadable_row
+from jobrunner.kinds.bulk_import.rejects import FileLayout, incomplete_key, unreadable_row
 from jobrunner.kinds.bulk_import.shape import Shape
 from jobrunner.kinds.bulk_import.table import ABSENT, ERROR_VALUES, Formatted, Number, Row, Table, error_cell
-from jobrunner.kinds.bulk_import.values import Spelling, spell_number, spelling_for
+from jobrunner.kinds.bulk_import.values import Spelling, spell_amount, spell_number, spelling_for
 
 BATCH_ROWS: Final = 200
-NUMERIC_TYPES: Final = ("number", "boolean", "json")  # these take the value of a number, whatever its format shows
+NUMERIC_TYPES: Final = ("number", "boolean", *JSON_TYPES)  # these take a number's value, whatever its format shows
 KNOWN_TYPES: Final = (*NUMERIC_TYPES, "text", "date", "timestamp")
 
 Warnings = dict[tuple[int, Check], str]  # by the column's position and the check
@@ -65,7 +66,7 @@ class Reader:
             if spelling is not None:
                 spelling.assume(convention)
                 self._spellings[position] = spelling
-        self.notes = [*table.notes, *self._shape.notes()]
+        self.notes = [*table.notes, *matcher.option_notes(table, self.layout), *self._shape.notes()]
         self.warnings = [] if self.merge else matcher.erasure_warnings(table.header, self.layout)
         self._is_tidy = False  # once the survey has found only rows, the second pass skips those checks
         self._survey(matcher)
@@ -75,7 +76,7 @@ class Reader:
         header = self.table.header
         return FileLayout(
             header=header + [""] * ((self._shape.width or 0) - len(header)),
-            key=self.layout.key,
+            key=list(self.layout.keys) if len(self.layout.keys) > 1 else self.layout.keys[0],
             columns=[(at, one.key, one.data_type) for at, one in self.layout.attributes.items()],
             formats={header[at]: one.record for at, one in self._spellings.items() if one.record},
             ignore=[header[at] for at in sorted(self.layout.ignored) if header[at]],
@@ -89,7 +90,8 @@ class Reader:
         names = [attribute.key for attribute in self.layout.attributes.values()]
         omits_absent = self.merge and self.table.is_typed
         for batch in self._batches():
-            keys = self._as_text(self.layout.key, batch.columns[self.layout.key])
+            keys = self._keys(batch)
+            incomplete = self._incomplete_keys(batch, keys)
             values = {position: self._values(batch, position) for position in self.layout.attributes}
             for position, spelling in self._spellings.items():
                 values[position] = spelling.rewrite(values[position])
@@ -97,10 +99,31 @@ class Reader:
                 attributes = dict(zip(names, cells, strict=True))
                 if omits_absent:
                     attributes = {name: cell for name, cell in attributes.items() if cell is not ABSENT}
+                if line in incomplete:
+                    attributes |= incomplete_key(*incomplete[line])
                 yield line, key if isinstance(key, str) else None, encode(attributes)
             for line, problem, cells in batch.malformed:
                 portable = [self._portable(position, cell) for position, cell in enumerate(cells)]
                 yield line, self._shape.certain_key(cells), encode(unreadable_row(problem, portable))
+
+    def _key_columns(self, batch: Batch) -> list[Sequence[Any]]:
+        return [self._as_text(position, batch.columns[position]) for position in self.layout.keys]
+
+    def _keys(self, batch: Batch) -> Sequence[Any]:
+        columns = self._key_columns(batch)
+        return columns[0] if len(columns) == 1 else list(map(join_key, zip(*columns, strict=True)))
+
+    def _incomplete_keys(self, batch: Batch, keys: Sequence[Any]) -> dict[int, tuple[str, list[Any]]]:
+        """Return the problem and the key's cells for each line that lacks a part of its key."""
+        if len(self.layout.keys) == 1 or all(keys):
+            return {}
+        names = [self.table.header[position] for position in self.layout.keys]
+        found = {}
+        for line, *cells in zip(batch.lines, *self._key_columns(batch), strict=True):
+            missing = [name for name, cell in zip(names, cells, strict=True) if not key_part(cell)]
+            if missing:
+                found[line] = (f"a part of the key is missing: fill in {listed(missing)}", cells)
+        return found
 
     def _column_formats(self, unformatted: Collection[str]) -> dict[int, ColumnFormat]:
         """Return a ColumnFormat for the key, and for each attribute that takes numbers as text."""
@@ -110,8 +133,8 @@ class Reader:
             raise ImportFileError(f"--unformatted must be one of {listed(header)}, got {listed(list(unformatted))}")
         texts = [at for at, one in self.layout.attributes.items() if one.data_type not in NUMERIC_TYPES]
         return {
-            at: ColumnFormat(header[at], is_applied=fold(header[at]) not in plain, is_key=at == self.layout.key)
-            for at in (self.layout.key, *texts)
+            at: ColumnFormat(header[at], is_applied=fold(header[at]) not in plain, is_key=at in self.layout.keys)
+            for at in (*self.layout.keys, *texts)
         }
 
     def _survey(self, matcher: ColumnMatcher) -> None:
@@ -121,7 +144,8 @@ class Reader:
         strays: Counter[int] = Counter()
         warnings: Warnings = {}
         is_tidy = not self._nulls
-        doubtful_rows = DoubtfulRows(self.layout.key)
+        doubtful_rows = DoubtfulRows()
+        imported = self.layout.attributes.keys() - self.layout.keys
         rejected = 0
         first_reject = ""
         for batch in self._batches():
@@ -131,11 +155,12 @@ class Reader:
             self._require_known_types(batch)
             self.rows += len(batch.lines) + len(batch.malformed)
             is_tidy = is_tidy and batch.is_tidy
-            doubtful_rows.observe(batch.lines, batch.columns)
+            keys = self._keys(batch)
+            doubtful_rows.observe(batch.lines, keys, [batch.columns[at] for at in imported])
             for _, _, cells in batch.malformed:
                 strays.update(self._shape.stray_columns(cells))
             self._observe(batch, warnings)
-            rejects = self._certain_rejects(batch)
+            rejects = self._certain_rejects(batch, keys)
             if rejects and not rejected:
                 first_reject = f"line {min(rejects)}: {rejects[min(rejects)]}"
             rejected += len(rejects)
@@ -169,7 +194,7 @@ class Reader:
         """Learn the formats of numbers and dates, and add each check's first warning for the key and text columns."""
         for position, column_format in self._formats.items():
             column_format.observe(batch.lines, batch.columns[position])
-        checks = [(self.layout.key, check) for check in KEY_CHECKS]
+        checks = [(position, check) for position in self.layout.keys for check in KEY_CHECKS]
         for position, attribute in self.layout.attributes.items():
             if position in self._spellings:
                 self._spellings[position].observe(batch.lines, self._values(batch, position))
@@ -181,12 +206,12 @@ class Reader:
                 if warning:
                     warnings[position, check] = warning
 
-    def _certain_rejects(self, batch: Batch) -> dict[int, str]:
+    def _certain_rejects(self, batch: Batch, keys: Sequence[Any]) -> dict[int, str]:
         """Return the reason for each line that the job will reject, as far as that needs no database."""
         reasons = {line: problem for line, problem, _ in batch.malformed}
-        keys = batch.columns[self.layout.key]
         if not all(keys):
             reasons |= {line: "the key is missing" for line, key in zip(batch.lines, keys, strict=True) if not key}
+            reasons |= {line: problem for line, (problem, _) in self._incomplete_keys(batch, keys).items()}
         for position, attribute in self.layout.attributes.items():
             cells = self._with_errors(batch.columns[position])
             if dict in set(map(type, cells)):
@@ -247,9 +272,10 @@ class Reader:
         """Return a cell of a malformed line so that it means the same in a rejects file."""
         if not isinstance(cell, Number):
             return cell
-        if position == self.layout.key and isinstance(cell, Formatted) and cell.is_rounded:
+        if position in self.layout.keys and isinstance(cell, Formatted) and cell.is_rounded:
             return error_cell(f"{cell} is rounded")
         attribute = self.layout.attributes.get(position)
-        if attribute and attribute.data_type == "number":
-            return spell_number(cell, self._spellings[position].convention)
+        if attribute and attribute.data_type in ("number", "money"):
+            spell = spell_amount if attribute.data_type == "money" else spell_number
+            return spell(cell, self._spellings[position].convention)
         return self._as_text(position, [cell])[0]

@@ -38,7 +38,8 @@ def read_json(lines: Callable[[], Iterator[str]], matcher: ColumnMatcher, encodi
                 cells[positions[name]] = to_cell[name](value)
             yield line, cells
 
-    return Table(f"{'JSON array' if is_array else 'JSON Lines'}, {encoding}", header, rows, is_typed=True)
+    description = f"{'JSON array' if is_array else 'JSON Lines'}, {encoding}"
+    return Table(description, header, rows, is_typed=True, field_names=tuple(positions))
 
 
 def json_cell(value: Any) -> Any:
@@ -52,6 +53,8 @@ def json_cell(value: Any) -> Any:
 
 def json_text_cell(value: Any) -> str:
     """Return a decoded JSON value as the cell of an attribute that takes JSON: as its text, unless it is blank."""
+    if isinstance(value, Number):
+        return value
     return "" if json_cell(value) == "" else _json_text(value)
 
 

@@ -14,8 +14,10 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 from typing import IO, Any, Final
 
+from jobrunner.kinds.bulk_import.columns import JSON_TYPES
 from jobrunner.kinds.bulk_import.db import Attribute, RejectedRow
 from jobrunner.kinds.bulk_import.fingerprint import fingerprint, is_unedited
+from jobrunner.kinds.bulk_import.keys import split_key
 from jobrunner.kinds.bulk_import.options import ImportFileError
 from jobrunner.kinds.bulk_import.records import JSON, NOT_STORABLE, json_cell, json_text_cell
 from jobrunner.kinds.bulk_import.table import (
@@ -28,7 +30,7 @@ from jobrunner.kinds.bulk_import.table import (
     error_cell,
     is_error_cell,
 )
-from jobrunner.kinds.bulk_import.values import spell_number
+from jobrunner.kinds.bulk_import.values import read_number, spell_amount, spell_number
 from jobrunner.util.json_depth import check_depth
 
 LINE_COLUMN: Final = "import_line"
@@ -56,7 +58,7 @@ class FileLayout:
     """The columns of an imported file, and how it was read. The database keeps this with the import."""
 
     header: list[str]
-    key: int
+    key: int | list[int]  # a list for a key of several columns
     columns: list[tuple[int, str, str]]  # position, attribute and data type
     formats: dict[str, str] = field(default_factory=dict)  # the decimal mark or date order, by header
     ignore: list[str] = field(default_factory=list)
@@ -64,9 +66,20 @@ class FileLayout:
     padded: list[int] = field(default_factory=list)  # the columns in which the job takes 250.00 and 250 for one key
 
 
+class _TypedAmount(str):
+    """An amount such as 1.250 from a source without a decimal mark. Only TYPED_COLUMN can say what it means."""
+
+    __slots__ = ()
+
+
 def unreadable_row(problem: str, cells: list[Any]) -> dict[str, Any]:
     """Return the staged attributes of a line that has no usable columns. The job rejects it with `problem`."""
     return {ERROR_COLUMN: problem, CELLS_KEY: cells}
+
+
+def incomplete_key(problem: str, parts: list[Any]) -> dict[str, Any]:
+    """Return what is staged beside the attributes of a row that lacks a part of its key, so that it is rejected."""
+    return {ERROR_COLUMN: problem, CELLS_KEY: {"key": parts}}
 
 
 def layout_of_rows(attributes: Iterable[Attribute], rows: Iterable[RejectedRow]) -> FileLayout:
@@ -110,21 +123,37 @@ def write_rejects(
 
 def _cells(row: RejectedRow, layout: FileLayout) -> list[Any]:
     staged = JSON.decode(row.attributes or "{}")
-    cells: list[Any] = [""] * len(layout.header)
-    cells[layout.key] = row.entity_key or ""
+    keys = _key_cells(row, staged, layout)
+    cells = [keys.get(position, "") for position in range(len(layout.header))]
     if not isinstance(staged, dict):
         return [*cells, staged]
     if isinstance(staged.get(CELLS_KEY), list):
         return list(map(_plain_error, staged[CELLS_KEY]))
     for position, attribute, data_type in layout.columns:
         cell = json_cell(staged[attribute]) if attribute in staged else ABSENT
-        if data_type == "json" and isinstance(cell, list | dict) and not is_error_cell(cell):  # staged in SQL
+        if data_type in JSON_TYPES and isinstance(cell, list | dict) and not is_error_cell(cell):  # staged in SQL
             cell = json_text_cell(cell)
-        if data_type == "number" and isinstance(cell, str) and cell:
-            cell = spell_number(cell, layout.formats.get(layout.header[position]))
-        if position != layout.key or data_type == "text":
+        if data_type in ("number", "money") and isinstance(cell, str) and cell:
+            cell = _spell(cell, data_type, layout.formats.get(layout.header[position]))
+        if position not in keys or data_type == "text":
             cells[position] = _plain_error(cell)
     return cells
+
+
+def _key_cells(row: RejectedRow, staged: Any, layout: FileLayout) -> dict[int, Any]:
+    if isinstance(layout.key, int):
+        return {layout.key: row.entity_key or ""}
+    kept = staged.get(CELLS_KEY) if isinstance(staged, dict) else None
+    parts = kept["key"] if isinstance(kept, dict) else split_key(row.entity_key or "")
+    return dict(zip(layout.key, parts, strict=False))
+
+
+def _spell(text: str, data_type: str, convention: str | None) -> str:
+    if data_type == "number":
+        return spell_number(text, convention)
+    if convention is None and "." in text and all(read_number(text)):
+        return _TypedAmount(text)
+    return spell_amount(text, convention)
 
 
 def _plain_error(cell: Any) -> Any:
@@ -135,7 +164,7 @@ def _plain_error(cell: Any) -> Any:
 
 
 def _needs_type(cell: Any, *, merge: bool) -> bool:
-    return not isinstance(cell, str) or (merge and cell is ABSENT)
+    return not isinstance(cell, str) or isinstance(cell, _TypedAmount) or (merge and cell is ABSENT)
 
 
 def _text(cell: Any) -> str:

@@ -30,7 +30,7 @@ class Shape:
 
     def __init__(self, table: Table, layout: Layout, options: ReadOptions) -> None:
         self._table = table
-        self._key = layout.key
+        self._keys = layout.keys
         self._names = folded_names(table.header)
         self._used_width = max(layout.assigned) + 1
         self._unnamed = [at for at, name in enumerate(table.header) if not name and at not in layout.assigned]
@@ -70,12 +70,16 @@ class Shape:
             if strays:
                 option = ", or pass --ignore-unknown" if self._is_aligned else ""
                 return f"unnamed column {strays[0] + 1} has a value: remove it, or give the column a header{option}"
-        key = cells[self._key] if self._key < len(cells) else ""
-        return self._key_problem(key, cells) if type(key) is not str or ODD_KEY.match(key) else None
+        for position in self._keys:
+            key = cells[position] if position < len(cells) else ""
+            problem = self._key_problem(key, cells) if type(key) is not str or ODD_KEY.match(key) else None
+            if problem:
+                return problem
+        return None
 
     def certain_key(self, cells: list[Any]) -> str | None:
         """Return the key of a line with a problem, if it has a real one. Only the first column cannot have shifted."""
-        key = cells[0] if self._key == 0 and cells else None
+        key = cells[0] if self._keys == (0,) and cells else None
         return key if type(key) is str and not self._key_problem(key, cells) else None
 
     def stray_columns(self, cells: Sequence[Any]) -> list[int]:
@@ -115,11 +119,12 @@ class Shape:
     def _measurable_rows(self) -> Iterator[Row]:
         """Leave out the lines that are no rows whatever their width: they say nothing about the others."""
         full = len(self._table.header)
+        first = min(self._keys)
         for line, cells in self._table.rows():
             if not any(cells) or any(cells[full:]) or type(cells) is Malformed:
                 continue
-            key = str(cells[self._key]) if self._key < len(cells) else ""
-            is_header = len(cells) <= full and fold(key) == self._names[self._key]
+            key = str(cells[first]) if first < len(cells) else ""
+            is_header = len(cells) <= full and fold(key) == self._names[first]
             if not is_header and not (ODD_KEY.match(key) and self._key_problem(key, cells)):
                 yield line, cells
 

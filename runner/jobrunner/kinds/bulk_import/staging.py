@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -80,7 +80,7 @@ def import_file(
     *,
     tenant: UUID | str,
     entity_type: str,
-    key: str,
+    key: str | Sequence[str],
     file_name: str | None = None,
     options: ReadOptions | None = None,
     merge: bool = False,
@@ -93,7 +93,7 @@ def import_file(
         file: A path, or a binary file object such as an upload.
         tenant: The tenant's name or id.
         entity_type: The key of the entity type.
-        key: The header of the column that identifies an entity.
+        key: The header of the column that identifies an entity, or a list of headers for a key of several columns.
         file_name: The name to record. The default is the name in the path.
         options: Settles what cannot be detected, such as the order of day and month.
         merge: Keep the attributes that the file has no column for. By default, they are erased.
@@ -118,7 +118,7 @@ def preview_file(
     *,
     tenant: UUID | str,
     entity_type: str,
-    key: str,
+    key: str | Sequence[str],
     options: ReadOptions | None = None,
     merge: bool = False,
     exact_keys: bool = False,
@@ -133,8 +133,7 @@ def preview_file(
         rejects: A CSV file to write the rejected rows to.
 
     Raises:
-        ImportFileError: As for `import_file`.
-        UsageError: The rejects file cannot be written.
+        ImportFileError: As for `import_file`, or the rejects file cannot be written.
 
     Example:
         preview = preview_file(connection, "cities.csv", tenant="Acme", entity_type="city", key="code")
@@ -206,7 +205,7 @@ def open_upload(
     file: Source,
     tenant: UUID | str,
     entity_type: str,
-    key: str,
+    key: str | Sequence[str],
     options: ReadOptions,
     *,
     merge: bool,

@@ -72,6 +72,7 @@ class Table:
     notes: tuple[str, ...] = ()
     recorded: Mapping[str, Any] | None = None  # in a rejects file: how its source was imported
     repeats: Mapping[int, str] = field(default_factory=dict)  # the written name of each column that got a number
+    field_names: tuple[str, ...] = ()  # in JSON, where several names may share a column
 
     def with_unique_header(self) -> Table:
         """Number the columns that repeat a name, so that options can tell them apart."""

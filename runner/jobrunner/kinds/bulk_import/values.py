@@ -35,6 +35,7 @@ UNMISTAKABLE: Final = re.compile(r"[-+(]?(0?[.,]\d+|\d+(\D\d{3})+[.,]\d+)\)?-?$"
 MAX_DOUBTS_PER_PROOF: Final = 100
 SEPARATOR: Final = re.compile(r"(?<=\d)\D|$")
 DECIMAL_FRACTION: Final = re.compile(r"[+-]?\d*\.\d+([eE][+-]?\d+)?")
+NUMBER_START: Final = re.compile(r"^\+?(-?)0*([0-9]*)")
 ACCOUNTING_NEGATIVE: Final = re.compile(r"^\((.+)\)$|^(.+)-$")
 
 MONTH_NAMES: Final = (
@@ -264,8 +265,14 @@ def spelling_for(column: str, data_type: str, options: ReadOptions, recorded: ob
 
     `recorded` is the convention that an earlier import of the column had.
     """
-    if data_type == "number":
-        return Spelling(column, read_number, "--decimal", ("point", "comma"), options.decimal)
+    if data_type in ("number", "money"):
+        return Spelling(
+            column,
+            read_amount if data_type == "money" else read_number,
+            "--decimal",
+            ("point", "comma"),
+            options.decimal,
+        )
     if data_type in ("date", "timestamp"):
         read = partial(read_date, years_from=options.years_from, with_time=data_type == "timestamp")
         if (options.dates or recorded) == "ymd":
@@ -292,6 +299,23 @@ def spell_number(text: str, convention: str | None) -> str:
         return text
     clear = text + "0" if all(read_number(text)) else text
     return clear.replace(".", ",") if convention == "comma" else clear
+
+
+def read_amount(text: str) -> Readings:
+    """Read an amount like a number. The database parses it as JSON, which allows none of +5, 05 and .5."""
+    point, comma = read_number(text)
+    return point and _json_number(point), comma and _json_number(comma)
+
+
+def spell_amount(text: str, convention: str | None) -> str:
+    """Write a staged amount with the decimal mark of its file. It gets no further zero, which would be stored."""
+    return text.replace(".", ",") if convention == "comma" and DECIMAL_FRACTION.fullmatch(text) else text
+
+
+def _json_number(text: str) -> str:
+    if text[0] not in "+-0.":
+        return text
+    return NUMBER_START.sub(lambda start: start[1] + (start[2] or "0"), text)
 
 
 def _number(match: re.Match[str] | None) -> str | None:

@@ -47,13 +47,13 @@ def open_workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions)
                 pickle.dump(batch, spool)
         header = [str(cell) for cell in cells]
         below_header = sorted(one for one in merged if one.first_line > header_line)
-        key = matcher.key_position(numbered(header))
+        keys = matcher.key_positions(numbered(header))
 
         def rows() -> Iterator[Row]:
             settled = ((line, formulas.settle(row)) for line, row in _unspool(spool))
-            return share_merged(settled, below_header, header, key)
+            return share_merged(settled, below_header, header, keys)
 
-        notes += merge_notes(below_header, header, key) + formulas.notes()
+        notes += merge_notes(below_header, header, keys) + formulas.notes()
         description = f"xlsx, sheet {title!r}, header in line {header_line}"
         yield Table(description, header, rows, header_line, is_typed=True, notes=notes)
 

@@ -7,6 +7,7 @@ import io
 import json
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -21,7 +22,7 @@ from factories.uploads import claimed_import, entities, run_chunks, upload
 from handlers.context import run
 from installed import bind_to_tenant
 from jobrunner.cli.commands import import_file
-from jobrunner.kinds.bulk_import import export
+from jobrunner.kinds.bulk_import import ReadOptions, export, staging
 from jobrunner.kinds.bulk_import.handler import bulk_import
 from runnerkit import eventually
 
@@ -290,3 +291,45 @@ def test_operator_sees_the_imports_of_its_tenants_but_not_their_data(conn, dsn, 
     assert "secret" not in out
     assert "does not exist" in incli.run(login, "imports", "show", str(foreign))[2]
     assert "mdm_monitor" in incli.run(make_conninfo(dsn, user="test_mdm_worker"), "imports", "list")[2]
+
+
+def test_python_gets_the_warnings_and_the_dry_run_of_the_command(conn, command, tmp_path):
+    imported(conn, b"code,name,area_km2,capital\nber,Berlin,891,yes\n")
+    text = "code,name,capital\nber,Berlin,yes\nrom,Rome,yes\nx,,\n"
+    _, out, _ = command(text, "--ignore", "capital", "--dry-run", "--json", "--rejects", str(tmp_path / "command.csv"))
+    arguments = {"tenant": "Acme", "entity_type": "city", "key": "code", "options": ReadOptions(ignore=["capital"])}
+    file = io.BytesIO(text.encode())
+    with conn.transaction():
+        preview = staging.preview_file(conn, file, rejects=tmp_path / "python.csv", **arguments)
+        assert value(conn, "select count(*) from mdm.aa_import") == 1
+        assert staging.import_file(conn, file, **arguments).notes == preview.notes
+    assert json.loads(json.dumps(asdict(preview))).items() <= json.loads(out).items()
+    assert (tmp_path / "python.csv").read_bytes() == (tmp_path / "command.csv").read_bytes()
+    assert preview.erased == 2
+    assert preview.notes[-2:] == (
+        "no column for 'area_km2', 'founded'; without --merge, stored values there are erased",
+        "--ignore leaves out 'capital'; without --merge, stored values there are erased",
+    )
+    assert staging.import_file(conn, file, merge=True, **arguments).notes == preview.notes[:-2]
+
+
+def test_repeated_option_keeps_its_last_value_and_warns(conn, command):
+    flags = "--key=title --dates dmy --dates mdy --rename title=capital --rename title=name --null a --null b"
+    code, out, err = command("code,title\n1,A\n", *flags.split(), "--merge", "--merge", "--json")
+    notes = json.loads(out)["notes"]
+    assert code == 0
+    assert notes == [
+        "--key is repeated, and only the last one counts; for a key of several columns, pass --key-part for each",
+        "--dates is repeated, and only the last one counts",
+        "--rename 'title' is repeated, and only the last one counts",
+    ]
+    assert err.splitlines()[:3] == [f"warning: {note}" for note in notes]
+    assert value(conn, "select entity_key from mdm.aa_import_row") == "A"
+
+
+def test_command_takes_either_a_key_or_its_parts(conn, command, dsn, tmp_path):
+    assert "cannot be combined" in command("code,name\n1,A\n", "--key-part", "name")[2]
+    arguments = ["import", str(tmp_path / "in.csv"), "--tenant", "Acme", "--type", "city"]
+    assert "--key is missing" in incli.run(dsn, *arguments)[2]
+    assert incli.run(dsn, *arguments, "--key-part", "name", "--key-part", "code")[0] == 0
+    assert value(conn, "select array_agg(entity_key) from mdm.aa_import_row") == ["A|1"]

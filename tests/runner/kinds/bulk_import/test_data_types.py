@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from factories.cities import imported, nothing_is_stored, register_cities, stage, workbook
+from factories.cities import imported, nothing_is_stored, register_cities, stage, stored, workbook
 from factories.jobs import value
 from factories.uploads import add_attribute, claimed_import, entities, run_chunks, the_import, upload
 from handlers.context import run
@@ -21,11 +21,6 @@ def tenant(conn):
     for key, data_type in {"people": "integer", "rate": "decimal", "seen": "datetime", "extra": "json"}.items():
         add_attribute(conn, city, key, data_type)
     return tenant
-
-
-def stored(conn, attribute):
-    """The JSON text of an attribute, by entity key."""
-    return dict(conn.execute("select entity_key, (attributes -> %s)::text from mdm.ddm_entity", (attribute,)))
 
 
 def test_regional_spellings_are_read_for_the_platforms_types(conn, tenant):
