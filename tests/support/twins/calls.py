@@ -94,7 +94,7 @@ def arguments(job, tenant, found):
         "announce_runner.kinds": [(), ("plain",)], "announce_runner.runner_id": [US.name, ELDER.name, "elder expired"],
         "claim_job.tenant_ids": [(tenant,), (tenant, str(PARTNER.id))] if tenant else [None],
         "find_jobs_to_yield.kinds": [(kind,)] * (job["status"] == "running" and tenant == str(US.id)),
-        "list_imports.import_id": [OMITTED, *found["imports"]],
+        "list_imports.import_id": [OMITTED, *found["imports"]], "import_data_types.entity_type_id": found["types"],
         "inspect_celery.options": [{"queue": "q"}], "send_email.idempotency_key": ["it"],
         "check_job_invariants.to": [OMITTED], "save_step_text.text": ["1"],
     }  # fmt: skip
@@ -117,6 +117,7 @@ def all_calls(conn: Connection):
         "imports": value(conn, "select array_agg(id) from mdm.aa_import where tenant_id = any (%s)", both),
         "endpoints": value(conn, "select array_agg(id) from mdm.aa_webhook_endpoint where tenant_id = any (%s)", both),
         "holds": tuple(value(conn, "select array_agg(lease_no) from mdm.aa_job_hold")),
+        "types": value(conn, "select array_agg(id) from mdm.ddm_entity_type"),
         "posts": rows(conn, posts),
         "jobs": [job["id"] for job in jobs],
     }
