@@ -13,3 +13,15 @@ begin
   end if;
 end
 $$;
+
+-- Tells the platform's triggers which job and import are writing. The settings last until the transaction ends, so
+-- that deferred triggers see them too.
+create or replace function mdm._set_writing_job(p_job_id bigint, p_import_id uuid)
+returns void
+language plpgsql
+as $$
+begin
+  perform set_config('mdm.job_id', p_job_id::text, true),
+    set_config('mdm.import_id', coalesce(p_import_id::text, ''), true);
+end
+$$;

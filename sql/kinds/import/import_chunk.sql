@@ -17,6 +17,8 @@ set jit = off
 set plan_cache_mode = force_generic_plan
 -- Each word over 2 kB that is left out of a search vector would send a notice.
 set client_min_messages = warning
+-- Whoever fills the pending list of a GIN index merges it into the index, and a chunk holds its rows meanwhile.
+set gin_pending_list_limit = '64kB'
 as $$
 declare
   c_small_upload constant int := 10000;
@@ -56,6 +58,7 @@ begin
   end if;
 
   perform mdm._lock_import_type(v_import);
+  perform mdm._set_writing_job(p_job_id, v_import.id);
   if v_import.status = 'pending' or v_import.rows_total is null then
     rows_rejected := mdm._start_import(v_import);
     return next;

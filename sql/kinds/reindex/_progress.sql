@@ -1,10 +1,11 @@
 -- The scope of a reindex, and its position within that scope.
 
--- Returns the other open transactions that have written to ddm_entity, except those of reindexes.
+-- Returns the other open transactions that have written to ddm_entity, except reindexes of other tenants.
 -- A writer's trigger may have read the searchable attributes before a change to them committed, and the writer's new
--- rows are invisible until it commits. So a reindex waits for open writers, as CREATE INDEX CONCURRENTLY does. Other
--- reindexes insert nothing. They are recognized by a shared advisory lock, which blocks nobody.
-create or replace function mdm._entity_writers()
+-- rows are invisible until it commits. So a reindex waits for open writers, as CREATE INDEX CONCURRENTLY does. The
+-- chunk of another reindex is such a writer too: it may be replacing a vector that looks correct until it commits. A
+-- chunk shows its tenant by a shared advisory lock, which blocks nobody.
+create or replace function mdm._entity_writers(p_tenant_id uuid)
 returns text[]
 language sql
 as $$
@@ -17,7 +18,8 @@ as $$
       and l.granted
     group by l.virtualtransaction
     having bool_or(l.relation = 'mdm.ddm_entity'::regclass and l.mode = 'RowExclusiveLock')
-      and not bool_or(l.locktype = 'advisory' and l.classid = 1835298162 and l.objsubid = 2)
+      and not bool_or(l.locktype = 'advisory' and l.classid = 1835298162 and l.objsubid = 2
+        and p_tenant_id is not null and l.objid <> uuid_hash(p_tenant_id)::oid)
   ) w;
 $$;
 
@@ -115,7 +117,7 @@ begin
     return v_position || jsonb_build_object('type_digest', v_type_digest);
   end if;
   return mdm.save_step(p_job.id, p_job.lease_no, 'reindex', jsonb_build_object(
-    'digest', v_digest, 'waits_for', mdm._entity_writers(),
+    'digest', v_digest, 'waits_for', mdm._entity_writers(p_job.tenant_id),
     'rows_rebuilt', 0, 'rows_changed', 0, 'chunks', 0, 'started_at', clock_timestamp()));
 end
 $$;

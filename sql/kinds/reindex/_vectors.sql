@@ -1,35 +1,58 @@
 -- Computing search vectors, and updating a chunk of them.
 
--- Returns the search vector of the attributes in p_keys, never NULL. It uses the configuration "simple", and covers the
--- first 100,000 characters of the strings and numbers at any depth.
--- The default, which a platform can replace with mdm.set_search_vector_function.
+-- Returns the search vector of the first 100,000 characters of the strings and numbers in p_values.
+-- A tsvector holds at most 1 MB, and a character can take about 7 bytes. One huge entity must not fail its whole chunk.
+create or replace function mdm._truncated_search_vector(p_values jsonb)
+returns tsvector
+language sql
+immutable
+parallel safe
+as $$
+  select to_tsvector('pg_catalog.simple', left(string_agg(v.value, ' '), 100000))
+  from jsonb_array_elements_text(
+    jsonb_path_query_array(p_values, 'strict $.** ? (@.type() == "string" || @.type() == "number")')) as v (value);
+$$;
+
+-- Returns one row with the search vector of the attributes in p_keys. It uses the configuration "simple", and covers
+-- the strings and numbers at any depth. A platform can replace this default with mdm.set_search_vector_function.
+-- A call would cost as much as the vector. PostgreSQL inlines a function with a subquery only if it returns a table,
+-- and has no SET clause.
+create or replace function mdm._default_search_vector(p_attributes jsonb, p_keys text[])
+returns table (vector tsvector)
+language sql
+immutable
+parallel safe
+as $$
+  select case
+    -- The size spares most entities the conversion to text.
+    when pg_column_size(s.searchable) <= 10000 or length(s.searchable::text) <= 100000
+    then jsonb_to_tsvector('pg_catalog.simple', s.searchable, '["string", "numeric"]')
+    else mdm._truncated_search_vector(s.searchable)
+  end
+  from (
+    select case jsonb_typeof(p_attributes)
+      -- Remove the other keys instead of collecting these: jsonb_object_agg is very slow on a value with many elements.
+      when 'object' then p_attributes - array(
+        select k.key
+        from (select jsonb_object_keys(p_attributes)) k (key)
+        where (k.key = any(p_keys)) is not true)
+      else '{}'
+    end
+    offset 0) s (searchable);  -- computed once
+$$;
+
+-- Returns the default search vector of a single entity. PL/pgSQL keeps the plan from one call to the next.
 create or replace function mdm._entity_search_vector(p_attributes jsonb, p_keys text[])
 returns tsvector
 language plpgsql
 immutable
 parallel safe
-set search_path = pg_catalog, pg_temp
 as $$
 declare
-  v_found jsonb;
+  v_vector tsvector;
 begin
-  if jsonb_typeof(p_attributes) is distinct from 'object' then
-    return ''::tsvector;
-  end if;
-  -- Remove the other keys instead of collecting these: jsonb_object_agg is very slow on a value with many elements.
-  v_found := p_attributes - array(
-    select k.key
-    from jsonb_object_keys(p_attributes) as k (key)
-    where (k.key = any(p_keys)) is not true);
-  if length(v_found::text) <= 100000 then
-    return jsonb_to_tsvector('pg_catalog.simple', v_found, '["string", "numeric"]');
-  end if;
-  -- A tsvector holds at most 1 MB, and a character of text can take about 7 bytes. Truncate the text, so that one huge
-  -- entity does not fail its whole chunk.
-  return (
-    select to_tsvector('pg_catalog.simple', left(string_agg(v.value, ' '), 100000))
-    from jsonb_array_elements_text(
-      jsonb_path_query_array(v_found, 'strict $.** ? (@.type() == "string" || @.type() == "number")')) as v (value));
+  select d.vector into v_vector from mdm._default_search_vector(p_attributes, p_keys) d;
+  return v_vector;
 end
 $$;
 
@@ -53,13 +76,13 @@ begin
 end
 $$;
 
--- Locks ddm_entity rows. Returns those before the first that another transaction holds (blocked_at), and their types.
--- Deleted rows are omitted.
+-- Locks the entities p_ids. Returns those that come, in p_order, before the first that another transaction holds
+-- (blocked_at). Deleted rows are omitted.
 -- Never waits for a lock, so a reindex can neither deadlock nor hold up writers while it waits.
 --
 -- A plan made for a small table may look for an id in any index that has that column. Only the primary key can also
 -- give the order.
-create or replace function mdm._lock_chunk(p_ids uuid[], out locked uuid[], out type_ids uuid[], out blocked_at uuid)
+create or replace function mdm._try_lock_entities(p_ids uuid[], p_order uuid[], out locked uuid[], out blocked_at uuid)
 returns record
 language plpgsql
 set enable_sort = off
@@ -68,10 +91,10 @@ as $$
 declare
   v_until bigint;
 begin
-  select coalesce(array_agg(l.id), '{}'), array_agg(distinct l.entity_type_id)
-  into locked, type_ids
+  select coalesce(array_agg(l.id), '{}')
+  into locked
   from (
-    select e.id, e.entity_type_id
+    select e.id
     from mdm.ddm_entity e
     where e.id = any(p_ids)
     order by e.id
@@ -83,48 +106,78 @@ begin
   -- A skipped row that still exists is locked by another transaction. The others have been deleted.
   select w.ord, w.id
   into v_until, blocked_at
-  from unnest(p_ids) with ordinality as w (id, ord)
-  where w.id not in (select unnest(locked))
+  from unnest(p_order) with ordinality as w (id, ord)
+  where (w.id in (select unnest(p_ids) except select unnest(locked))) is true
     and w.id = (select e.id from mdm.ddm_entity e where e.id = any(array[w.id]) order by e.id limit 1)
   order by w.ord
   limit 1;
-  locked := array(select unnest(locked) except select unnest(p_ids[coalesce(v_until, cardinality(p_ids) + 1):]));
+  locked := array(select unnest(locked) except select unnest(p_order[coalesce(v_until, cardinality(p_order) + 1):]));
 end
 $$;
 
--- Rebuilds search_vector for these entities, which have these types, and returns how many changed.
--- The caller has locked the rows. Vectors that are already correct are not written. The UPDATE has no order that could
--- tie it to the primary key, so it is planned each time, for the table's present size.
-create or replace function mdm._rebuild_vectors(p_ids uuid[], p_type_ids uuid[])
-returns int
+-- Locks and updates the stale vectors of these entities, which were found with these types. Stops before the first
+-- stale entity that another transaction holds (blocked_at).
+-- Compares before it locks, because even a row lock dirties a page and is logged. An entity that a writer changes
+-- between the comparison and the lock is locked but not updated. The caller must pass those (overtaken) again.
+--
+-- The statement reads the searchable attributes itself, so by then it has the lock that mdm._entity_writers looks for.
+-- It has no order that could tie it to the primary key, so it is planned each time, for the table's present size.
+create or replace function mdm._update_stale_vectors(
+  p_ids uuid[],
+  p_type_ids uuid[],
+  out changed int,
+  out overtaken uuid[],
+  out blocked_at uuid)
+returns record
 language plpgsql
 as $$
 declare
-  -- A map, because a join could compare each row with each type.
-  v_keys_by_type jsonb := (
-    select jsonb_object_agg(t.id, mdm._searchable_keys(t.id)::text) from unnest(p_type_ids) t (id));
-  -- Passing a whole row reads all its columns, however large. The default needs only one.
   v_vector text := case
-    when mdm._search_vector_function() is null then 'mdm._entity_search_vector(e.attributes, k.keys)'
-    else 'mdm._search_vector(e.*, k.keys)'
+    when mdm._search_vector_function() is null then 'mdm._default_search_vector(e.attributes, k.keys)'
+    else '(select mdm._search_vector(e.*, k.keys))'
   end;
-  v_changed int;
+  v_locked uuid[];
+  v_written uuid[];
 begin
-  -- The subquery hides the number of ids. If the planner knew it, it might prefer to read all rows.
+  -- Each "offset 0" has its values computed once, and each "is true" keeps a condition from becoming a join.
   execute format($update$
-    with built as materialized (
-      select e.id, e.search_vector as old_vector, %s as new_vector
-      from mdm.ddm_entity e
-      cross join lateral (select ($2 ->> e.entity_type_id::text)::text[]) k (keys)
-      where e.id = any((select $1)::uuid[])
+    with stale as materialized (
+      select b.id, b.version, b.new_vector
+      from (
+        select e.id, e.xmin as version, e.search_vector as old_vector, v.new_vector
+        from mdm.ddm_entity e
+        cross join lateral (
+          -- A map, because a join could compare each row with each type. It lacks a type that a writer has just set.
+          select coalesce(
+            ((select jsonb_object_agg(t.id, mdm._searchable_keys(t.id)::text) from (select distinct unnest($2)) t (id))
+              ->> e.entity_type_id::text)::text[],
+            mdm._searchable_keys(e.entity_type_id))
+          offset 0) k (keys)
+        cross join lateral %s v (new_vector)
+        -- The subquery hides the number of ids. If the planner knew it, it might prefer to read all rows.
+        where e.id = any((select $1)::uuid[])
+        offset 0) b
+      where b.new_vector is distinct from b.old_vector
+    ),
+    locks as materialized (
+      select l.locked, l.blocked_at
+      from mdm._try_lock_entities(array(select s.id from stale s), $1) l
+    ),
+    written as (
+      update mdm.ddm_entity e
+      set search_vector = s.new_vector
+      from stale s
+      where e.id = s.id
+        and (s.id in (select unnest(l.locked) from locks l)) is true
+        and (e.xmin = s.version) is true
+      returning e.id
     )
-    update mdm.ddm_entity e
-    set search_vector = b.new_vector
-    from built b
-    where e.id = b.id
-      and b.new_vector is distinct from b.old_vector
-  $update$, v_vector) using p_ids, v_keys_by_type;
-  get diagnostics v_changed = row_count;
-  return v_changed;
+    select array(select w.id from written w), l.locked, l.blocked_at
+    from locks l
+  $update$, v_vector) into v_written, v_locked, blocked_at using p_ids, p_type_ids;
+  changed := cardinality(v_written);
+  if changed < cardinality(v_locked) then
+    overtaken := array(select unnest(v_locked) except select unnest(v_written));
+  end if;
 end
 $$;

@@ -11,6 +11,8 @@ set enable_seqscan = off
 set jit = off
 -- Each word longer than 2 kB is skipped with a notice.
 set client_min_messages = warning
+-- Whoever fills the pending list of a GIN index merges it into the index, and a chunk holds its rows meanwhile.
+set gin_pending_list_limit = '64kB'
 as $$
 declare
   v_limit int := coalesce(p_limit, 1000);
@@ -20,7 +22,6 @@ declare
   v_rows record;
   v_chunk record;
   v_after uuid[];
-  v_last int;
 begin
   perform mdm.require_isolation();
   perform mdm.require_visible_rows('{ddm_entity_type, ddm_entity_type_attribute}', p_update => '{ddm_entity}');
@@ -31,22 +32,31 @@ begin
     return query select 0, 0, false, null::text;
     return;
   end if;
-  -- Marks this transaction as a reindex for mdm._entity_writers. If the lock is unavailable, other reindexes just wait
-  -- for it as for any writer.
-  perform pg_try_advisory_xact_lock_shared(1835298162, 0);
+  -- Marks this transaction as a reindex of one tenant for mdm._entity_writers. Without the lock, other reindexes just
+  -- wait for it as for any writer.
+  if v_job.tenant_id is not null then
+    perform pg_try_advisory_xact_lock_shared(1835298162, uuid_hash(v_job.tenant_id));
+  end if;
   perform mdm._check_search_vector_function(mdm._search_vector_function());
   v_type_id := mdm._reindex_type(v_job.payload);
   v_position := mdm._start_or_resume_reindex(v_job, v_type_id);
-  if v_position -> 'waits_for' <> '[]' and v_position -> 'waits_for' ?| mdm._entity_writers() then
+  if v_position -> 'waits_for' <> '[]' and v_position -> 'waits_for' ?| mdm._entity_writers(v_job.tenant_id) then
     return query select 0, 0, false, 'transactions that write to ddm_entity since before this pass'::text;
     return;
   end if;
 
   v_after := array(select a.id::uuid from jsonb_array_elements_text(v_position -> 'after') a (id));
   v_rows := mdm._walk_entities(v_job.tenant_id, v_type_id, v_after, v_limit);
-  v_chunk := mdm._lock_chunk(v_rows.ids);
-  rows_rebuilt := cardinality(v_chunk.locked);
-  rows_changed := mdm._rebuild_vectors(v_chunk.locked, v_chunk.type_ids);
+  perform mdm._set_writing_job(p_job_id, null);
+  v_chunk := mdm._update_stale_vectors(v_rows.ids, v_rows.entity_type_ids);
+  rows_rebuilt := coalesce(array_position(v_rows.ids, v_chunk.blocked_at) - 1, cardinality(v_rows.ids));
+  rows_changed := v_chunk.changed;
+  if v_chunk.overtaken is not null then
+    -- These are locked by now, so no writer can change them again.
+    select rows_changed + u.changed
+    into rows_changed
+    from mdm._update_stale_vectors(v_chunk.overtaken, v_rows.entity_type_ids) u;
+  end if;
   blocked_by := 'a transaction that holds entity ' || v_chunk.blocked_at;
   is_last := v_chunk.blocked_at is null and v_rows.is_last;
   -- After the end of a type, the next chunk compares the whole digest.
@@ -59,10 +69,9 @@ begin
 
   if v_chunk.blocked_at is null then
     v_after := v_rows.last_seen;
-  elsif v_chunk.blocked_at <> v_rows.ids[1] then
+  elsif rows_rebuilt > 0 then
     -- Save where the row before it was found, since a writer may have moved that row before it was locked.
-    v_last := array_position(v_rows.ids, v_chunk.blocked_at) - 1;
-    v_after := array[v_rows.tenant_ids[v_last], v_rows.entity_type_ids[v_last], v_rows.ids[v_last]];
+    v_after := array[v_rows.tenant_ids[rows_rebuilt], v_rows.entity_type_ids[rows_rebuilt], v_rows.ids[rows_rebuilt]];
   end if;
   if v_after <> '{}' then
     v_position := v_position || jsonb_build_object('after', v_after);

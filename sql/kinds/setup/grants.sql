@@ -93,7 +93,7 @@ grant execute on function
   mdm._entity_search_vector(jsonb, text[])
 to mdm_platform;
 
--- The trigger calls the default through _search_vector, so every writer that may call the one needs the other.
+-- Every writer that may call _entity_search_vector also needs the other functions that the trigger calls.
 do $$
 declare
   v_writer regrole;
@@ -104,8 +104,8 @@ begin
     cross join lateral aclexplode(p.proacl) a
     where p.oid = 'mdm._entity_search_vector(jsonb, text[])'::regprocedure
   loop
-    execute format('grant execute on function mdm._search_vector(mdm.ddm_entity, text[]) to %s', v_writer);
-    execute format('grant execute on function mdm.searchable_keys(uuid) to %s', v_writer);
+    execute format('grant execute on function mdm._search_vector(mdm.ddm_entity, text[]), mdm.searchable_keys(uuid), '
+      'mdm._default_search_vector(jsonb, text[]), mdm._truncated_search_vector(jsonb) to %s', v_writer);
   end loop;
 end
 $$;

@@ -8,3 +8,4 @@
 \ir ../migrations/kinds_0007_data_types.sql
 \ir ../migrations/kinds_0008_idempotent.sql
 \ir ../migrations/kinds_0009_cleanup_position.sql
+\ir ../migrations/kinds_0010_ordered_ids.sql

@@ -23,6 +23,8 @@ drop function if exists
   mdm._abandon_scans(bigint[], boolean),
   mdm._forget_progress(bigint[]),
   mdm._lock_entities(uuid[]),
+  mdm._lock_chunk(uuid[]),
+  mdm._rebuild_vectors(uuid[], uuid[]),
   mdm._update_search_vectors(uuid[]),
   mdm._reindex_rows(uuid, uuid, jsonb, int),
   mdm._reindex_rows(uuid, uuid, mdm.aa_reindex_progress, int),

@@ -386,6 +386,7 @@ def test_reindex_chunk_leaves_out_a_row_that_is_being_deleted(
     conn: Connection, connect: Connect, tenant: UUID, thing: UUID
 ) -> None:
     entities = add_entities(conn, tenant, thing, numbered(3))
+    make_stale(conn)
     claimed = claimed_reindex(conn, tenant)
     chunk(conn, claimed, 1)
     deleter = connect()
