@@ -1,3 +1,4 @@
 -- Runs after the engine's cleanup.
 \ir compat/drop_obsolete.sql
 \ir indexes.sql
+\ir update_triggers.sql
