@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from factories.entities import make_type
-from factories.jobs import Connection, call, claim, claim_one, enqueue, ids, value
+from factories.jobs import Connection, call, claim, claim_one, enqueue, ids, make_tenant, value
 
 CLAIMS, INDEX_BUILDS, REINDEXES = 1835298147, 1835298153, 1835298162
 
@@ -40,9 +40,10 @@ def test_claim_still_waits_for_its_own_worker(conn: Connection, connect: Callabl
 
 
 def test_reindex_goes_on(conn: Connection, connect: Callable[..., Connection], stranger: Connection) -> None:
-    stranger.execute("select pg_advisory_lock(%s, 0)", (REINDEXES,))
+    tenant = make_tenant(conn)
+    stranger.execute("select pg_advisory_lock(%s, uuid_hash(%s))", (REINDEXES, tenant))
     make_type(conn, "thing", searchable=["name"])
-    enqueue(conn, "reindex")
+    enqueue(conn, "reindex", tenant_id=tenant)
     worker = connect(role="mdm_worker")
     worker.execute("set statement_timeout = '60s'")
     claimed = claim_one(worker, "reindex")
