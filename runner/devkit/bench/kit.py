@@ -54,6 +54,7 @@ class Options:
     against: Sequence[str] = ()  # earlier commits
     slow_peer_slices: int | None = None
     stretch: float = 1.0  # of the scenario `fleet`
+    rows: int | None = None  # of the scenario `platform`
 
 
 class Turns(NamedTuple):
@@ -295,7 +296,7 @@ class Bench:
 
 
 @contextmanager
-def durable_server(options: Options) -> Iterator[Bench]:
+def durable_server(options: Options, settings: Mapping[str, str] | None = None) -> Iterator[Bench]:
     """A server with durable commits on disk, and the directory for the handlers' records."""
     base = Path(tempfile.mkdtemp(prefix=f"{prefix()}bench"))
     log = Path(tempfile.mkdtemp(prefix=f"{prefix()}bench", dir="/dev/shm" if Path("/dev/shm").is_dir() else None))
@@ -309,6 +310,7 @@ def durable_server(options: Options) -> Iterator[Bench]:
             "max_connections": "400",
             "jit": "off",
             "log_line_prefix": "%a: ",  # pickups.py counts the statements of an application
+            **(settings or {}),
         },
     )
     try:

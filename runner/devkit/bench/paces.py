@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from time import monotonic, sleep
 from typing import Final
 
+import psycopg
 from machine import peak_mb, precise_seconds
 from tables import Connection
 
@@ -38,6 +39,11 @@ class Pace:
         if first == last:  # one step covered the whole part
             first, last = (first - 1, last) if first else (0, 1)
         return (self.progress[last] - self.progress[first]) / (self.times[last] - self.times[first])
+
+
+def connect(dsn: str) -> Connection:
+    """Open a connection that `follow` does not take for a runner's."""
+    return psycopg.connect(dsn, autocommit=True, application_name=OWN_NAME)
 
 
 def follow(conn: Connection, runner: subprocess.Popen[bytes], progress: Callable[[], int], total: int) -> Pace:

@@ -2,78 +2,67 @@
 
 from __future__ import annotations
 
-import random
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
-from threading import Event, Thread
-from time import monotonic
-from typing import Any, Final, LiteralString
-from uuid import UUID
+from typing import Final
 
-import psycopg
-from cities import TYPE, numbered_cities, register
 from endpoint import endpoint
-from kit import Bench
-from machine import precise_seconds
-from paces import OWN_NAME, Pace, follow
-from psycopg import sql
-from tables import Connection, settle
+from entity_costs import Cost, EntityJobs, run_jobs, run_plain_sql
+from kit import Bench, durable_server
+from paces import Pace, connect, follow
+from tables import Connection, number_of, settle
 
-PAUSE_SECONDS: Final = 0.02  # between the statements of the reader and of the writer
+PARTS: Final = ("ordered-ids", "random-ids", "webhooks")
+MIN_ROWS: Final = 20_000  # a tenth of it must still take several chunks
+MAX_ROWS_WITH_RANDOM_IDS: Final = 100_000
 SECRET: Final = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3"
 EVENTS_A_COMMIT: Final = 10
-ENTITY: Final = "tenant_id = %s and entity_type_id = %s and entity_key = %s"
-READ: Final = "select attributes from mdm.ddm_entity where " + ENTITY
-WRITE: Final = """update mdm.ddm_entity set attributes = attributes || '{"population": 1}' where """ + ENTITY
-UPSERT: Final = """
-    insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes)
-    select %s, %s, s.entity_key, s.attributes from staged s
-    on conflict (tenant_id, entity_type_id, entity_key) do update set attributes = excluded.attributes
-"""
-UPDATE: Final = """
-    update mdm.ddm_entity
-    set search_vector = jsonb_to_tsvector('simple', jsonb_build_object({}), '["string", "numeric"]')
-"""
-# Every city has a time zone, so this makes every vector stale.
-MAKE_SEARCHABLE: Final = "update mdm.ddm_entity_type_attribute set searchable = true where attribute_key = 'timezone'"
-IMPORTED: Final = "select rows_imported from mdm.aa_import"
-REBUILT: Final = "select coalesce(max((value -> 'rows_rebuilt')::int), 0) from mdm.aa_job_step where name = 'reindex'"
-CHECKSUM: Final = "select sum(hashtext(search_vector::text)) from mdm.ddm_entity"
-
-Scope = tuple[UUID, UUID]  # a tenant and type
-
-
-@dataclass(frozen=True, slots=True)
-class EntityJobs:
-    """What was measured of an import, and of the reindex of its entities."""
-
-    staging_cpu_seconds: float
-    imported: Pace
-    reindexed: Pace
-    checksum: int
-    waits_before: dict[str, list[float]]  # the seconds of each statement of the reader and the writer
-    waits_meanwhile: dict[str, list[float]]
 
 
 def platform(bench: Bench) -> None:
     """Run each job at a tenth of its size and in full, and do the same work with plain SQL."""
-    rows = 20_000 if bench.quick else 1_000_000
-    events = rows // 5
-    small = _import_and_reindex(bench, rows // 10)
-    large = _import_and_reindex(bench, rows)
-    upsert_seconds, update_seconds, checksum = _plain_sql(bench, rows)
-    if checksum != large.checksum:
-        raise SystemExit("bench: the reindex and the plain UPDATE have made different vectors")
+    rows = bench.options.rows or (MIN_ROWS if bench.quick else 1_000_000)
+    parts = [part for part in PARTS if part in bench.options.workloads] or PARTS
+    if "ordered-ids" in parts:
+        small = run_jobs(bench, rows // 10, random_ids=False)
+        large = _compare_with_plain_sql(bench, rows, random_ids=False)
+        _report_pace(bench, "import", "rows", large.import_pace, small.import_pace)
+        _report_pace(bench, "reindex", "rows", large.reindex_pace, small.reindex_pace)
+        for who, waits in large.waits_meanwhile.items():
+            before = large.waits_before[who]
+            bench.times("platform", f"reindex: a {who}", waits, 50, 95, 100, of=before, limit="before")
+    if "random-ids" in parts:
+        _compare_with_plain_sql(bench, min(rows, MAX_ROWS_WITH_RANDOM_IDS), random_ids=True)
+    if "webhooks" in parts:
+        events = rows // 5
+        _report_pace(bench, "webhooks", "events", _deliver(bench, events), _deliver(bench, events // 10))
 
-    _report_pace(bench, "import", "rows", large.imported, small.imported)
-    cpu_seconds = large.staging_cpu_seconds + large.imported.cpu_seconds
-    bench.report("platform", "import: database CPU", cpu_seconds, "s", upsert_seconds, "COPY and one upsert")
-    _report_pace(bench, "reindex", "rows", large.reindexed, small.reindexed)
-    bench.report("platform", "reindex: database CPU", large.reindexed.cpu_seconds, "s", update_seconds, "one UPDATE")
-    for who, waits in large.waits_meanwhile.items():
-        bench.times("platform", f"reindex: a {who}", waits, 50, 95, 100, of=large.waits_before[who], limit="before")
-    _report_pace(bench, "webhooks", "events", _deliver(bench, events), _deliver(bench, events // 10))
+
+def _compare_with_plain_sql(bench: Bench, rows: int, *, random_ids: bool) -> EntityJobs:
+    # Random IDs cost little while the table is cached and no checkpoint passes. So the server shrinks with the table.
+    # For a million rows, max_wal_size is about PostgreSQL's default.
+    settings = {"shared_buffers": f"{rows // 2}kB", "max_wal_size": f"{max(32, rows // 1000)}MB"}
+    with durable_server(bench.options, settings) as scaled:
+        jobs = run_jobs(scaled, rows, random_ids=random_ids)
+        upserted, updated = run_plain_sql(scaled, rows, random_ids=random_ids)
+    if (jobs.import_cost.checksum, jobs.reindex_cost.checksum) != (upserted.checksum, updated.checksum):
+        raise SystemExit("bench: the jobs and plain SQL have made different vectors")
+
+    def report(measure: str, value: float, unit: str, of: float | None = None, limit: str = "") -> None:
+        bench.report(
+            "platform", f"{rows:,} {'random' if random_ids else 'ordered'} IDs, {measure}", value, unit, of, limit
+        )
+
+    def compare(job: str, ours: Cost, plain: Cost, limit: str) -> None:
+        report(f"{job}: database CPU", ours.cpu_seconds, "s", plain.cpu_seconds, limit)
+        report(f"{job}: WAL", ours.wal_bytes / rows / 1000, "kB/row", plain.wal_bytes / rows / 1000, limit)
+
+    compare("import", jobs.import_cost, upserted, "COPY and one upsert")
+    compare("reindex", jobs.reindex_cost, updated, "one UPDATE")
+    no_change = jobs.no_change_cost
+    report(
+        "reindex: table and indexes", jobs.reindex_cost.total_bytes / 1e6, "MB", no_change.total_bytes / 1e6, "before"
+    )
+    report("reindex that changes nothing: WAL", 100 * no_change.wal_bytes / no_change.table_bytes, "% of table")
+    return jobs
 
 
 def _report_pace(bench: Bench, job: str, items: str, large: Pace, small: Pace) -> None:
@@ -84,64 +73,12 @@ def _report_pace(bench: Bench, job: str, items: str, large: Pace, small: Pace) -
     bench.report("platform", f"{job}: longest transaction", large.longest_transaction_seconds * 1000, "ms")
 
 
-def _import_and_reindex(bench: Bench, rows: int) -> EntityJobs:
-    with bench.database() as dsn, _connect(dsn) as conn:
-        scope = register(conn)
-        [(import_id,)] = conn.execute(
-            "insert into mdm.aa_import (tenant_id, entity_type_id, status) values (%s, %s, 'uploading') returning id",
-            scope,
-        ).fetchall()
-        staging_seconds = _stage(conn, "mdm.aa_import_row", import_id, rows)
-        conn.execute("update mdm.aa_import set status = 'pending'")
-        with bench.runner(dsn, kinds="bulk_import") as runner:
-            imported = follow(conn, runner, lambda: _number(conn, IMPORTED), rows)
-
-        settle(conn)
-        with _reader_and_writer(dsn, scope, rows) as waits_before:
-            Event().wait(1 if bench.quick else 10)
-        conn.execute(MAKE_SEARCHABLE)
-        conn.execute("select mdm.request_reindex(%s, %s)", (scope[0], TYPE))
-        with _reader_and_writer(dsn, scope, rows) as waits_meanwhile, bench.runner(dsn, kinds="reindex") as runner:
-            reindexed = follow(conn, runner, lambda: _number(conn, REBUILT), rows)
-        return EntityJobs(staging_seconds, imported, reindexed, _number(conn, CHECKSUM), waits_before, waits_meanwhile)
-
-
-def _plain_sql(bench: Bench, rows: int) -> tuple[float, float, int]:
-    """Return the CPU seconds of COPY with an upsert, those of an UPDATE of all vectors, and the vectors' checksum."""
-    with bench.database() as dsn, _connect(dsn) as conn:
-        scope = register(conn)
-        conn.execute("create table staged (import_id uuid, row_no int, entity_key text, attributes jsonb)")
-        upsert_seconds = _stage(conn, "staged", None, rows)
-        conn.execute("set plan_cache_mode = force_generic_plan")  # for the trigger, as in the import
-        began = _cpu_seconds(conn)
-        conn.execute(UPSERT, scope)
-        upsert_seconds += _cpu_seconds(conn) - began
-
-        settle(conn)
-        conn.execute(MAKE_SEARCHABLE)
-        keys = conn.execute("select attribute_key from mdm.ddm_entity_type_attribute where searchable")
-        pairs = sql.SQL(", ").join(sql.SQL("{0}, attributes -> {0}").format(key) for (key,) in keys)
-        began = _cpu_seconds(conn)
-        conn.execute(sql.SQL(UPDATE).format(pairs))
-        return upsert_seconds, _cpu_seconds(conn) - began, _number(conn, CHECKSUM)
-
-
-def _stage(conn: Connection, table: LiteralString, import_id: UUID | None, rows: int) -> float:
-    """Copy the cities to a table, and return the server's CPU seconds."""
-    began = _cpu_seconds(conn)
-    statement = f"copy {table} (import_id, row_no, entity_key, attributes) from stdin"
-    with conn.cursor() as cursor, cursor.copy(statement) as copy:
-        for number, attributes in numbered_cities(rows):
-            copy.write_row((import_id, number, str(number), attributes))
-    return _cpu_seconds(conn) - began
-
-
 def _deliver(bench: Bench, events: int) -> Pace:
-    with endpoint() as consumer, bench.database() as dsn, _connect(dsn) as conn:
+    with endpoint() as consumer, bench.database() as dsn, connect(dsn) as conn:
         _add_events(conn, consumer.port, events)
         with bench.runner(dsn, kinds="outbox_dispatch", environ={"JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.1"}) as runner:
             pace = follow(conn, runner, lambda: consumer.posts, events)
-        delivered = _number(conn, "select count(*) from mdm.aa_webhook_delivery where status = 'delivered'")
+        delivered = number_of(conn, "select count(*) from mdm.aa_webhook_delivery where status = 'delivered'")
     if not events == delivered == consumer.posts:
         raise SystemExit(f"bench: {events} events, {delivered} delivered, {consumer.posts} posts")
     return pace
@@ -162,40 +99,3 @@ def _add_events(conn: Connection, port: int, events: int) -> None:
             (tenant, EVENTS_A_COMMIT),
         )
     settle(conn)
-
-
-@contextmanager
-def _reader_and_writer(dsn: str, scope: Scope, rows: int) -> Iterator[dict[str, list[float]]]:
-    """Read and write random entities during the block, and collect the seconds that each statement takes."""
-    waits: dict[str, list[float]] = {"reader": [], "writer": []}
-    over = Event()
-
-    def repeat(query: LiteralString, seconds: list[float]) -> None:
-        with _connect(dsn) as conn:
-            while not over.wait(PAUSE_SECONDS):
-                began = monotonic()
-                conn.execute(query, (*scope, str(random.randint(1, rows))))
-                seconds.append(monotonic() - began)
-
-    threads = [Thread(target=repeat, args=task) for task in ((READ, waits["reader"]), (WRITE, waits["writer"]))]
-    for thread in threads:
-        thread.start()
-    try:
-        yield waits
-    finally:
-        over.set()
-        for thread in threads:
-            thread.join()
-
-
-def _connect(dsn: str) -> psycopg.Connection[Any]:
-    return psycopg.connect(dsn, autocommit=True, application_name=OWN_NAME)
-
-
-def _cpu_seconds(conn: Connection) -> float:
-    return precise_seconds(conn.info.backend_pid)
-
-
-def _number(conn: Connection, query: LiteralString) -> int:
-    [(number,)] = conn.execute(query).fetchall()
-    return int(number)

@@ -17,6 +17,8 @@ from incidents import CASES
 from kit import Options, durable_server
 from limits import PARTS as LIMIT_PARTS
 from machine import slow_down_cpu
+from platform_jobs import MIN_ROWS
+from platform_jobs import PARTS as PLATFORM_PARTS
 from queues import DBOS, PEERS
 from scenarios import SCENARIOS
 from trickles import LOAD_OF_WORKLOAD
@@ -67,6 +69,7 @@ def main(arguments: list[str] | None = None) -> int:
         metavar="N",
         help="fleet: make round trips, commits and jobs N times as long, and divide rates by N (default: 5)",
     )
+    parser.add_argument("--rows", type=int, metavar="N", help="platform: the number of entities (default: 1,000,000)")
     parser.add_argument("--runs", type=int, help="rounds of scenarios without slices (default: 3, or 1 with --quick)")
     parser.add_argument("--slices", type=int, help="slices per system (default: 12, or 2 with --quick)")
     parser.add_argument(
@@ -94,6 +97,7 @@ def main(arguments: list[str] | None = None) -> int:
             *LOAD_OF_WORKLOAD,
             *CASES,
             *FLEET_CASES,
+            *PLATFORM_PARTS,
         ],
         metavar="NAME",
         help="in a scenario with several workloads, run only this one and its baseline (repeatable)",
@@ -107,6 +111,8 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error("--minutes must be more than 0")
     if not 1 <= options.stretch <= 10:
         parser.error("--stretch must be from 1 to 10")
+    if options.rows is not None and options.rows < MIN_ROWS:
+        parser.error(f"--rows must be at least {MIN_ROWS}")
     if options.runs is not None and options.runs < 1:
         parser.error("--runs must be at least 1")
     for flag, slices in (("--slices", options.slices), ("--slow-peer-slices", options.slow_peer_slices)):
@@ -135,6 +141,7 @@ def main(arguments: list[str] | None = None) -> int:
         options.against,
         options.slow_peer_slices,
         options.stretch,
+        options.rows,
     )
     with durable_server(asked) as bench:
         if not (bench.server.bin / "pgbench").exists():
