@@ -126,14 +126,61 @@ begin
 end
 $$;
 
+-- Returns the first p_count due jobs of each kind that wait for the lock key of a job.
+create or replace function mdm._followers_on_key(p_job_id bigint, p_count int, p_now timestamptz)
+returns bigint[]
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return array(
+    select unnest(mdm._due_jobs_by_time(k.tenant_id, k.lock_key, n.job_kind, k.floors, p_count, p_now))
+    from mdm._keys_of_jobs(array[p_job_id]) k
+    cross join mdm.aa_job_kind n);
+end
+$$;
+
+-- Returns the jobs that move back in the queue together with a running job that gives way: the other generations of its
+-- idempotency key that wait for its lock key. Returns none if any other job waits for that key.
+-- A job stays ahead of the jobs on its lock key. If they kept their due times, a job that was requested again while it
+-- ran would never give way to anything enqueued after that request. A job that can expire does not move, because its
+-- deadline follows from its due time.
+create or replace function mdm._jobs_yielding_with(p_job mdm.aa_job)
+returns bigint[]
+language plpgsql
+as $$
+declare
+  c_sample constant int := 4;  -- more than the unfinished generations that a key normally has
+  c_now constant timestamptz := clock_timestamp();
+  v_ids bigint[];
+begin
+  if p_job.idempotency_key is null or p_job.lock_key is null then
+    return '{}'::bigint[];
+  end if;
+  v_ids := mdm._followers_on_key(p_job.id, c_sample, c_now);
+  if cardinality(v_ids) >= c_sample
+    or exists (select from mdm._expiries(v_ids) e where e.expires_at is not null)
+    or exists (
+      select
+      from mdm.aa_job j
+      where j.id = any (v_ids)
+        and (j.job_kind, j.idempotency_key) is distinct from (p_job.job_kind, p_job.idempotency_key))
+  then
+    return '{}'::bigint[];
+  end if;
+  return v_ids;
+end
+$$;
+
 -- Returns the due time with which a running job returns to the queue when it gives way.
 -- A job that gives way normally becomes due now. Long jobs then take turns, and the time that the job has run does not
 -- count as a long wait in the queue. But it gets an earlier time if it needs one to stay ahead of the jobs that would
--- take its lock key, or the slot of a concurrency limit of one.
+-- take its lock key, or the slot of a concurrency limit of one. p_moving_ids are the jobs on its key that move with it.
 --
 -- _may_give_way rules out a job with a slow rate, but a worker can call yield_job without asking. Such a job keeps its
 -- old due time, so that it gets the next token.
-create or replace function mdm._due_time_after_yield(p_job_id bigint)
+create or replace function mdm._due_time_after_yield(p_job_id bigint, p_moving_ids bigint[])
 returns timestamptz
 language plpgsql
 as $$
@@ -142,6 +189,7 @@ declare
   c_tick constant interval := interval '1 microsecond';
   c_job constant mdm.aa_job := (select j from mdm.aa_job j where j.id = p_job_id);
   c_due_at constant timestamptz := coalesce(c_job.due_at, c_job.available_at);
+  c_follower_ids constant bigint[] := mdm._followers_on_key(p_job_id, cardinality(p_moving_ids) + 1, c_now);
 begin
   return least(
     c_now,
@@ -151,9 +199,7 @@ begin
     cross join lateral unnest(l.job_kinds) m (job_kind)),
     (select min(greatest(c_due_at, coalesce(j.due_at, j.available_at) - c_tick))
     from mdm.aa_job j
-    where j.id = any (array(
-      select unnest(mdm._due_jobs_by_time(k.tenant_id, k.lock_key, n.job_kind, k.floors, 1, c_now))
-      from mdm._keys_of_jobs(array[p_job_id]) k
-      cross join mdm.aa_job_kind n))));
+    where j.id = any (c_follower_ids)
+      and j.id <> all (p_moving_ids)));
 end
 $$;

@@ -199,10 +199,11 @@ language plpgsql
 as $$
 declare
   v_other record;
+  v_moving_ids bigint[];
   v_due_at timestamptz;
 begin
   for v_other in
-    select j.priority, coalesce(j.due_at, j.available_at) as due_at,
+    select j.id, j.priority, coalesce(j.due_at, j.available_at) as due_at,
       -- Fair kinds and their tenants take turns, whatever the due times.
       (j.job_kind, j.tenant_id) is distinct from (p_job.job_kind, p_job.tenant_id) and (
         select bool_and(mdm._is_fair(k)) from mdm.aa_job_kind k where k.job_kind in (j.job_kind, p_job.job_kind))
@@ -211,8 +212,12 @@ begin
     where j.id = any (p_ids)
       and (j.id <> p_job.id and j.priority <= p_job.priority and j.job_kind = any (p_kinds)) is true
   loop
-    v_due_at := coalesce(v_due_at, mdm._due_time_after_yield(p_job.id));
-    if v_other.priority < p_job.priority or v_other.has_own_turn or v_other.due_at < v_due_at then
+    v_moving_ids := coalesce(v_moving_ids, mdm._jobs_yielding_with(p_job));
+    v_due_at := coalesce(v_due_at, mdm._due_time_after_yield(p_job.id, v_moving_ids));
+    if v_other.priority < p_job.priority
+      or v_other.has_own_turn
+      or (v_other.due_at < v_due_at and v_other.id <> all (v_moving_ids))
+    then
       return true;
     end if;
   end loop;

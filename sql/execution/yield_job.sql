@@ -12,10 +12,13 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
+  c_tick constant interval := interval '1 microsecond';
+  v_job mdm.aa_job;
+  v_moving_ids bigint[];
   v_due_at timestamptz;
 begin
   perform mdm.require_isolation();
-  perform mdm._lock_leased(p_job_id, p_lease_no);
+  v_job := mdm._lock_leased(p_job_id, p_lease_no);
   delete from mdm.aa_job_refusal r where r.job_id = p_job_id;  -- this run was not throttled, so that count restarts
   insert into mdm.aa_job_step (job_id, name, value)
   select j.id, 'jobrunner.gave_way', 'true'
@@ -23,7 +26,19 @@ begin
   where j.id = p_job_id
     and (j.idempotency_key = j.idempotency_key) is true  -- it has a key; this form keeps the planner to the primary key
   on conflict do nothing;
-  v_due_at := mdm._due_time_after_yield(p_job_id);
+  -- A job that another session has locked keeps its due time, and this job then stays ahead of it.
+  v_moving_ids := mdm._jobs_yielding_with(v_job);
+  v_moving_ids := array(
+    select j.id
+    from mdm.aa_job j
+    where j.id = any (v_moving_ids)
+      and (j.status = 'pending') is true  -- IS TRUE keeps the planner to the primary key
+    for no key update skip locked);
+  v_due_at := mdm._due_time_after_yield(p_job_id, v_moving_ids);
+  update mdm.aa_job j
+  set available_at = greatest(j.available_at, v_due_at + c_tick),  -- a parked job stays parked
+    due_at = case when j.due_at is not null then greatest(j.due_at, v_due_at + c_tick) end
+  where j.id = any (v_moving_ids);
   -- A high count of releases is a sign of a job that gets nowhere. This job has made progress, so the count starts
   -- again. Its isolation after crashes (run_alone) ends too, or a whole process would be kept idle each time it
   -- resumed.
@@ -45,5 +60,5 @@ comment on function mdm.yield_job(bigint, bigint) is
   'Like release_job, for a long job that has saved its progress and gives way to others; find_jobs_to_yield says when. '
   'The job goes behind the due jobs of its priority, but stays ahead of those that wait for its lock key or for a '
   'concurrency limit of one. Meanwhile it holds no slot, and under a rate it needs a new token to resume. An enqueue '
-  'with on_conflict update treats it as running. Its count of releases starts again at 1. Raises MJ001 if the lease is '
-  'lost.';
+  'with on_conflict update treats it as running, and if only that new job waits for the lock key, both move back. '
+  'Its count of releases starts again at 1. Raises MJ001 if the lease is lost.';

@@ -1,6 +1,7 @@
 -- Enqueues a reindex in the transaction that makes it necessary, with one idempotency key per tenant and type. A
 -- pending job is reused, and cannot be claimed until this transaction ends. A running job may already have passed the
--- affected rows, so another is enqueued.
+-- affected rows, so it gets a successor, into which further requests merge. The key is also the lock key, so that
+-- the successor waits for the running pass.
 create or replace function mdm.request_reindex(
   p_tenant_id uuid,
   p_entity_type text default null,
@@ -13,6 +14,7 @@ as $$
 declare
   v_payload jsonb := jsonb_strip_nulls(jsonb_build_object('entity_type', p_entity_type));
   v_type_id uuid := mdm._reindex_type(v_payload);
+  v_key text := 'reindex/' || coalesce(v_type_id::text, 'all');
   v_job_id bigint;
 begin
   perform mdm.require_isolation();
@@ -21,7 +23,8 @@ begin
     p_job_kind => 'reindex',
     p_payload => v_payload,
     p_tenant_id => p_tenant_id,
-    p_idempotency_key => 'reindex/' || coalesce(v_type_id::text, 'all'),
+    p_idempotency_key => v_key,
+    p_lock_key => v_key,
     p_on_conflict => 'update',
     p_actor_principal_id => p_actor_principal_id);
   -- A job that waits to retry starts over, because its progress predates this request.
@@ -32,5 +35,5 @@ $$;
 
 comment on function mdm.request_reindex(uuid, text, uuid) is
   'Enqueues a reindex of a tenant and entity type (NULL: all) in the caller''s transaction, and returns the job id. '
-  'Reuses a pending job with the same scope. Errors: MJ005 unknown type or tenant, MJ003 kind disabled, MJ007 tenant '
-  'not allowed for this login.';
+  'Requests with the same scope run one pass at a time, and merge into one job that waits. Errors: MJ005 unknown type '
+  'or tenant, MJ003 kind disabled, MJ007 tenant not allowed for this login.';

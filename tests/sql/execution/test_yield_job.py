@@ -231,3 +231,17 @@ def test_job_that_fails_after_resuming_is_superseded(conn):
     request(conn)
     fail(conn, claimed)
     assert status(conn, first) == "done"
+
+
+@pytest.mark.parametrize("obstacle", ["can expire", "another job waits"])
+def test_newer_job_keeps_its_due_time(conn, obstacle):
+    kind = make_kind(conn, "long", **({"expires_after": "1 hour"} if obstacle == "can expire" else {}))
+    options = {"idempotency_key": "k", "on_conflict": "update", "lock_key": "a"}
+    first = enqueue(conn, kind, **options)
+    claimed = claim_one(conn, kind)
+    newer = job(conn, enqueue(conn, kind, **options))
+    if obstacle == "another job waits":
+        enqueue(conn, kind, lock_key="a")
+    give_way(conn, claimed)
+    assert job(conn, newer["id"]) == newer
+    assert claim_one(conn, kind)["id"] == first

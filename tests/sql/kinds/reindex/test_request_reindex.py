@@ -8,19 +8,24 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from factories.entities import add_entities, chunk, make_type, progress
+from factories.entities import add_entities, chunk, make_stale, make_type, progress, stale
 from factories.jobs import (
     Connection,
     actions,
+    age,
     audit,
     call,
     claim,
     claim_one,
+    enqueue,
     fail,
     finish,
     job,
     make_due,
+    recover,
     refused,
+    value,
+    violations,
 )
 
 Connect = Callable[..., Connection]
@@ -51,6 +56,67 @@ def test_request_reindex_is_one_job_while_it_waits_and_one_more_while_it_runs(
     assert request(conn, tenant, "thing") > second, "after the end it is a new one"
 
 
+def test_successor_waits_for_the_pass_and_serves_a_change_behind_it(conn, tenant, thing):
+    add_entities(conn, tenant, thing, [{"name": "a"}, {"name": "b"}])
+    request(conn, tenant, "thing")
+    running = claim_one(conn)
+    chunk(conn, running, 1)
+    make_stale(conn)
+    successors = set()
+    for _ in range(5):
+        successors.add(request(conn, tenant, "thing"))
+        assert claim(conn) == []
+    assert len(successors) == 1
+    assert chunk(conn, running)["is_last"]
+    finish(conn, running)
+    assert stale(conn) == 1
+    chunk(conn, claim_one(conn))
+    assert stale(conn) == 0
+
+
+@pytest.mark.parametrize("is_parked", [False, True])
+@pytest.mark.parametrize("kind", ["reindex", "bulk_import"])
+def test_pass_with_a_successor_gives_way_and_resumes_first(conn, tenant, thing, kind, is_parked):
+    kinds = ["reindex", "bulk_import"]
+    first = request(conn, tenant, "thing")
+    running = claim_one(conn)
+    successor = request(conn, tenant, "thing")
+    ask = ("select mdm.find_jobs_to_yield(%s, %s)", [first], kinds)
+    for _ in range(3):
+        assert value(conn, *ask) == {"job_ids": [], "tried_ids": [], "skipped_ids": []}
+        other = enqueue(conn, kind, tenant_id=tenant)
+        assert value(conn, *ask)["job_ids"] == [first]
+        if not is_parked:
+            assert request(conn, tenant, "thing") == successor
+        call(conn, "yield_job", job_id=first, lease_no=running["lease_no"])
+        assert claim_one(conn, *kinds)["id"] == other
+        [running] = claim(conn, *kinds, limit=5)
+        assert running["id"] == first
+    finish(conn, running)
+    assert claim_one(conn)["id"] == successor
+    assert violations(conn) == {}
+
+
+def test_pass_neither_waits_for_an_open_request_nor_falls_behind_it(conn, connect, tenant, thing):
+    first = request(conn, tenant, "thing")
+    running = claim_one(conn)
+    request(conn, tenant, "thing")
+    with (steward := connect(role="mdm_producer")).transaction():
+        request(steward, tenant, "thing")
+        call(conn, "yield_job", job_id=first, lease_no=running["lease_no"])
+    assert [each["id"] for each in claim(conn, limit=5)] == [first]
+
+
+def test_killed_pass_delays_its_successor_until_it_is_recovered(conn, tenant, thing):
+    first = request(conn, tenant, "thing")
+    claim_one(conn)
+    successor = request(conn, tenant, "thing")
+    age(conn, first)
+    assert claim(conn) == []
+    recover(conn)
+    assert claim_one(conn)["id"] == successor
+
+
 def test_request_reindex_keeps_tenants_and_types_apart(conn: Connection, tenant: UUID, thing: UUID) -> None:
     make_type(conn, "other")
     scopes = [(tenant, "thing"), (tenant, "other"), (tenant, None), (None, "thing"), (None, None)]
@@ -58,6 +124,7 @@ def test_request_reindex_keeps_tenants_and_types_apart(conn: Connection, tenant:
     assert len(set(made)) == len(scopes)
     assert [request(conn, *scope) for scope in scopes] == made
     assert (request(conn, tenant), job(conn, made[2])["payload"]) == (made[2], {})
+    assert len(claim(conn, limit=9)) == len(scopes)
 
 
 def test_request_reindex_belongs_to_the_callers_transaction(
