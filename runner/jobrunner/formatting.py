@@ -88,3 +88,10 @@ def with_children(verb: str, children: int) -> str:
     if not children:
         return ""
     return f" and {'cancel ' if verb == 'discard' else ''}{children:,} {'child' if children == 1 else 'children'}"
+
+
+def pause_effect(*, stops_jobs: bool) -> str:
+    """Say what a pause does to the running jobs of its kind."""
+    if stops_jobs:
+        return "Running jobs stop after their current chunk, and resume when the pause ends."
+    return "Running jobs continue."

@@ -26,5 +26,6 @@ end
 $$;
 
 comment on function mdm.pause_kind(text, timestamptz, text, uuid) is
-  'Pauses a kind until p_until, by default until resume_kind. Running jobs continue, and new jobs can still be '
-  'enqueued. Audited as job_kind_changed. Errors: MJ003 unknown kind; MJ007 the login is bound to tenants.';
+  'Pauses a kind until p_until, by default until resume_kind. Running jobs continue, unless their handler checks '
+  'for a pause, as those of built-in imports and reindexes do. New jobs can still be enqueued. Audited as '
+  'job_kind_changed. Errors: MJ003 unknown kind; MJ007 the login is bound to tenants.';

@@ -240,7 +240,7 @@ set mdm.objects_of_engine = '
   routine _due_jobs_by_id 7 uuid text text int8 int8 int4 timestamptz;
   routine _due_jobs_by_time 6 uuid text text __floor int4 timestamptz;
   routine _due_lanes 3 _text _uuid timestamptz;
-  routine _due_time_after_yield 1 int8;
+  routine _due_time_after_yield 2 int8 _int8;
   routine _end_cool_downs 5 text uuid bool text uuid;
   routine _end_scan 2 text timestamptz;
   routine _end_standing_aside 0;
@@ -292,6 +292,7 @@ set mdm.objects_of_engine = '
   routine _floors_of_limit 1 text;
   routine _flow 2 text timestamptz;
   routine _follow_successors 2 _int8 int8;
+  routine _followers_on_key 3 int8 int4 timestamptz;
   routine _following_run 2 aa_job_schedule timestamptz;
   routine _foreign_celery_kinds 1 text;
   routine _forget_scan 1 text;
@@ -375,6 +376,7 @@ set mdm.objects_of_engine = '
   routine _jobs_held_up_by 3 aa_job _uuid bool;
   routine _jobs_in_retry 0;
   routine _jobs_of_lane 4 text uuid int8 tstzmultirange;
+  routine _jobs_yielding_with 1 aa_job;
   routine _join_children 2 jsonb _aa_job_wait_item;
   routine _join_latest_jobs 1 _int8;
   routine _join_shared_limit 2 text text;
@@ -872,12 +874,14 @@ set mdm.objects_of_engine = '
   routine explain_job 1 int8;
   routine explain_replay 1 _int8;
   routine extend_jobs 2 _int8 _int8;
+  routine extend_pause 2 text timestamptz text uuid;
   routine fail_job 3 int8 int8 text bool interval uuid;
   routine fail_jobs 3 _int8 _int8 _text _bool _interval uuid;
   routine find_cooling_jobs 1 _int8;
   routine find_entries 1 int8;
   routine find_holders 1 xid;
   routine find_jobs 1 job_status;
+  routine find_jobs_left 1 _text _uuid;
   routine find_jobs_to_yield 2 _int8 _text _uuid;
   routine find_signal_waiters 1 text jsonb;
   routine find_tenant 1 text;

@@ -5,6 +5,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from factories.jobs import call, claim_one, cool_down, enqueue, job, make_kind, status, violations
+from factories.pauses import ROWS, long_job, pause_in_next_chunk, rows_written
 from releases.versions import CHECKOUT, RELEASED
 from runnerkit import Command, eventually
 
@@ -43,3 +44,22 @@ def test_long_jobs_give_way_to_a_freed_job_and_to_one_that_needs_their_key(dsn, 
         eventually(lambda: all(status(conn, each) == "running" for each in long_jobs.values()))
         assert [job(conn, each)["attempts"] for each in long_jobs.values()] == [1, 1]
     assert violations(conn) == {}
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("kind", ["reindex", "bulk_import"])
+def test_pause_stops_the_job_of_a_released_runner(dsn, conn, tenant, released, kind):
+    def drain():
+        program = released(RELEASED[-1]).bin / "jobrunner"
+        with closing(Command(dsn, "--kinds", kind, "--drain", program=program)) as runner:
+            assert runner.end() == 0
+
+    job_id, _ = long_job(conn, tenant, kind)
+    with pause_in_next_chunk(conn, kind):
+        drain()
+    assert 0 < rows_written(conn) < ROWS
+    assert job(conn, job_id)["attempts"] == 0
+    call(conn, "resume_kind", job_kind=kind)
+    drain()
+    assert status(conn, job_id) == "done"
+    assert rows_written(conn) == ROWS

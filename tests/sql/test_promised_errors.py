@@ -154,6 +154,7 @@ CASES = {
     },
     "describe_application": {"MJ005": "'', array['plain']", "MJ007": (BIND, "'shop', array['plain']")},
     "describe_handler": {"MJ007": (BIND, "'plain', 'mail', null")},
+    "extend_pause": {"MJ003": "'unknown', now()", "MJ005": "'plain', null", "MJ007": (BIND, "'plain', now()")},
     "pause_kind": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain'")},
     "end_cool_down": {"MJ003": "'unknown'", "MJ007": (BIND, "'plain', '{other}'")},
     "end_lock_key_cool_down": {

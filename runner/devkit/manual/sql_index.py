@@ -24,6 +24,7 @@ ENGINE: Final = {
     "Write a worker": (
         "claim_job finish_job fail_job heartbeat release_job extend_jobs check_lease lease_state announce_runner "
         "heartbeat_step yield_job find_jobs_to_yield start_cool_down start_lock_key_cool_down find_cooling_jobs "
+        "find_jobs_left "
         "renew_tokens"
     ),
     "Report many jobs at once": (
@@ -38,7 +39,7 @@ ENGINE: Final = {
         "put_value get_values delete_values add_value_part get_value_parts find_values drop_values"
     ),
     "Configure kinds and limits": (
-        "set_job_kind pause_kind resume_kind set_tenant_limit set_default_rate_limits declare_job_kind "
+        "set_job_kind pause_kind extend_pause resume_kind set_tenant_limit set_default_rate_limits declare_job_kind "
         "register_job_kind set_shared_limit declare_shared_limit drop_shared_limit end_cool_down "
         "end_lock_key_cool_down"
     ),

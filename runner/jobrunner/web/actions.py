@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, LiteralString
@@ -15,7 +15,7 @@ from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries import cool_downs, dashboard, limits, operator, webhooks
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
-from jobrunner.formatting import CASCADING, replay_warnings, signal_value
+from jobrunner.formatting import CASCADING, pause_effect, replay_warnings, signal_value
 from jobrunner.web import tenancy
 from jobrunner.web.formats import plural
 from jobrunner.web.logins import Login
@@ -77,7 +77,7 @@ ACTIONS: Final = {
     "recover": Action(
         "Recover", "recover_runner", "Other runners take over its jobs. If it is still alive, they may run twice."
     ),
-    "pause": Action("Pause", "pause_kind", "No more jobs of this kind will start. Running jobs will finish."),
+    "pause": Action("Pause", "pause_kind", "No more jobs of this kind will start."),
     "resume": Action("Resume", "resume_kind", "Runners will start jobs of this kind again."),
     "limit": Action("Limit", "set_tenant_limit", "Applies to this tenant's jobs only. Empty means the default."),
     "limit-kind": Action("Limit", "set_job_kind", "Applies across all runners, at once. Empty means no limit."),
@@ -112,6 +112,15 @@ LIMIT_FIELDS: Final = {"limit": limits.TENANT_LIMITS, "limit-kind": limits.KIND_
 def allowed(login: Login) -> set[str]:
     """Return the verbs that the dashboard and the database permit this login."""
     return {verb for verb, action in ACTIONS.items() if login.may_change and action.function in login.who.may}
+
+
+def describe(login: Login, verb: str, fields: Mapping[str, str]) -> Action:
+    """Return an action for its confirmation page. What a pause does depends on the kind."""
+    action = ACTIONS[verb]
+    if verb != "pause":
+        return action
+    stops_jobs = login.ask(operator.pause_stops_jobs(fields.get("job_kind", "")))
+    return replace(action, effect=f"{action.effect} {pause_effect(stops_jobs=stops_jobs)}")
 
 
 def not_allowed(login: Login) -> str:

@@ -296,7 +296,7 @@ def act(login: Login, fields: Fields) -> Page:
         "tenant_names": tenancy.names(concerned),
         "missed_wait": missed_wait,
         "verb": verb,
-        "action": actions.ACTIONS[verb],
+        "action": actions.describe(login, verb, fields),
         "fields": target,
         "preview": preview,
         "limits": actions.current_limits(login, verb, fields) if verb in actions.LIMIT_FIELDS else {},

@@ -45,6 +45,7 @@ class RunnerConfig:
     outlasts_lockout: bool = False  # it serves one of several databases, so it waits where others exit
     queues: tuple[str, ...] = ()  # those of --queues, which has selected the handlers
     process_index: int = 0  # among a supervisor's children; a replacement gets that of its predecessor
+    logs_jobs_left: bool = True  # at the end of a drain; of a supervisor's children, one for each database does
 
     @property
     def kinds(self) -> tuple[str, ...]:

@@ -22,12 +22,13 @@ from jobrunner.db.queries.operator import (
     explain_job,
     find_signal_waiters,
     pause_kind,
+    pause_stops_jobs,
     resume_kind,
     send_signal,
     stop_job,
 )
 from jobrunner.errors import JobrunnerError, UsageError
-from jobrunner.formatting import instant, signal_value
+from jobrunner.formatting import instant, pause_effect, signal_value
 
 
 def pause(
@@ -40,15 +41,17 @@ def pause(
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Pause a kind. Running jobs continue, and new jobs can still be enqueued."""
+    """Pause a kind. It still accepts jobs. A running reindex or import stops after its chunk; other jobs continue."""
     when = instant(until) if until is not None else None
     if when is not None and when <= datetime.now(UTC):
         raise UsageError(f"{until} has passed: use a time in the future, or run `jobrunner resume {kind}`")
     call = pause_kind(job_kind=kind, until=when, reason=reason, actor_principal_id=principal(actor))
     with open_session(dsn, "mdm_admin") as session:
+        stops_jobs = session.run(pause_stops_jobs(kind))
         session.run(call)
     said = f"{kind} is paused until {cell(when) if when else f'`jobrunner resume {kind}`'}"
-    say(said, {"kind": kind, "state": "paused", "until": when}, as_json=as_json)
+    fields = {"kind": kind, "state": "paused", "until": when, "stops_running_jobs": stops_jobs}
+    say(f"{said}\n{pause_effect(stops_jobs=stops_jobs)}", fields, as_json=as_json)
 
 
 def resume(kind: str, actor: Actor = None, dsn: Dsn = None, as_json: AsJson = False) -> None:

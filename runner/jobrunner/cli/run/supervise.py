@@ -49,6 +49,7 @@ class Assignment:
     name: str | None
     dsn: SentDsn
     metered: bool
+    processes: int  # for each database
 
 
 def supervise(options: RunnerOptions, dsns: Mapping[str | None, Dsn], processes: int, export: Export | None) -> int:
@@ -56,7 +57,9 @@ def supervise(options: RunnerOptions, dsns: Mapping[str | None, Dsn], processes:
     started_at = monotonic()
     _check(options, len(dsns), processes)
     served = [
-        Database(name, dsn, _environ(name, dsn), Assignment(options, name, for_child(dsn), export is not None))
+        Database(
+            name, dsn, _environ(name, dsn), Assignment(options, name, for_child(dsn), export is not None, processes)
+        )
         for name, dsn in dsns.items()
     ]
     command = [*child_command("-c", CHILD), CHILD_OPTION]
@@ -104,6 +107,7 @@ def _run_assignment(assignment: Assignment, link: Link) -> None:
     config = make_config(options, in_child(assignment.dsn))
     config = replace(config, outlasts_lockout=assignment.name is not None)
     config = replace(config, supervised=True, process_index=link.index, retire_damaged=retire_damaged)
+    config = replace(config, logs_jobs_left=link.index % assignment.processes == 0)
     reset_in_children()
     main_thread = MainThread(config)
     runner = SupervisedRunner(main_thread.config, link, metered=assignment.metered)

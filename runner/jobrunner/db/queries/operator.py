@@ -177,6 +177,15 @@ def pause_kind(
     )
 
 
+def pause_stops_jobs(job_kind: str) -> Call[bool]:
+    """Return whether a pause stops a kind's running jobs. Without the built-in kinds, their names are anybody's."""
+    return Call(
+        "select %(job_kind)s::text in ('reindex', 'bulk_import') and to_regclass('mdm.v_reindex_progress') is not null",
+        lambda rows: bool(rows[0][0]),
+        {"job_kind": job_kind},
+    )
+
+
 def resume_kind(*, job_kind: str, actor_principal_id: UUID | None) -> Call[None]:
     """Claim jobs of a kind again. MJ003 unknown kind."""
     return function_call("resume_kind", nothing, job_kind=job_kind, actor_principal_id=actor_principal_id)

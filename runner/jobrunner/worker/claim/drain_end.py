@@ -1,4 +1,4 @@
-"""Decides when --drain and --drain-all have run out of jobs.
+"""Decides when --drain and --drain-all have run out of jobs, and names those that they leave behind.
 
 One empty claim does not prove that. It may have run out of time while it parked jobs or swept the parked ones, and the
 job that ended last may have ended a batch or a wait.
@@ -6,12 +6,17 @@ job that ended last may have ended a batch or a wait.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
+import logging
+from collections.abc import Callable, Mapping
+from typing import Any, Final
 
+import psycopg
+
+from jobrunner.db.call import first_line
 from jobrunner.db.queries.producer import count_open, count_waiting
-from jobrunner.db.queries.worker import Claimed
+from jobrunner.db.queries.worker import Claimed, find_jobs_left
 from jobrunner.db.session import Session
+from jobrunner.logs import event
 from jobrunner.worker.claim.schedule_timer import ScheduleTimer
 from jobrunner.worker.config import Mode, RunnerConfig
 
@@ -19,6 +24,10 @@ from jobrunner.worker.config import Mode, RunnerConfig
 # about a second.
 MAX_RECHECKS: Final = 100
 MAX_SWEEP_STARTS: Final = 2  # once a sweep has started over twice, every parked job has been checked
+HELD_REMEDY: Final = (
+    "wait for their recovery with --drain-all, or if that runner is dead, "
+    "run `jobrunner recover --all` once it has been silent for 90 seconds"
+)
 
 
 class DrainEnd:
@@ -67,3 +76,23 @@ class DrainEnd:
         before = self._blocked_jobs
         self._blocked_jobs = self._session.run(count_waiting(kinds=config.kinds))
         return self._blocked_jobs <= before
+
+    def log_jobs_left(self) -> None:
+        """Warn of the jobs that are paused, or that a silent runner holds."""
+        config = self._config
+        if not config.logs_jobs_left:
+            return
+        try:
+            left = self._session.run(find_jobs_left(kinds=config.kinds, tenant_ids=config.tenant_ids))
+        except psycopg.Error as error:  # the work is done, so this must not keep the runner from exiting
+            event(logging.WARNING, "jobs_left_unknown", error=first_line(error))
+            return
+        for jobs in left["paused"]:
+            remedy = f"run them after the pause, which `jobrunner resume {jobs['job_kind']}` ends"
+            event(logging.WARNING, "paused_jobs_left", job_kind=jobs["job_kind"], job_ids=_ids(jobs), remedy=remedy)
+        for jobs in left["held"]:
+            event(logging.WARNING, "held_jobs_left", held_by=jobs["runner_id"], job_ids=_ids(jobs), remedy=HELD_REMEDY)
+
+
+def _ids(jobs: Mapping[str, Any]) -> str:
+    return ",".join(map(str, jobs["job_ids"])) + (" and more" if jobs["has_more"] else "")

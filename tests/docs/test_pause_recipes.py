@@ -1,0 +1,77 @@
+"""The manual's pg_cron recipes for pausing a reindex."""
+
+import pytest
+
+from chaos.failover import pair
+from devkit import devserver
+from docpages import blocks
+from factories.entities import chunk
+from factories.jobs import call, claim_one, make_tenant, status, value
+from factories.pauses import long_job
+from runnerkit import eventually
+from servers.cluster import ROOT, missing
+
+RECIPES = [block.text for block in blocks(ROOT / "docs/built-in-jobs/pausing.md") if block.needs_cron]
+AT_NIGHT, FOR_STANDBY = (recipe.split("$$")[1] for recipe in RECIPES)
+
+
+def reason(conn):
+    return value(conn, "select paused_reason from mdm.v_job_kind where job_kind = 'reindex'")
+
+
+def test_pg_cron_accepts_both_recipes(cron_dsn, connect):
+    connect(dsn=cron_dsn).execute("grant usage on schema cron to mdm_admin")
+    admin = connect(role="mdm_admin", dsn=cron_dsn)
+    with admin.transaction(force_rollback=True):  # or they could pause the kind for the next test
+        for recipe in RECIPES:
+            admin.execute(recipe)
+        assert value(admin, "select array_agg(command order by jobid) from cron.job") == [AT_NIGHT, FOR_STANDBY]
+
+
+@pytest.mark.parametrize("zone", ["Pacific/Kiritimati", "Etc/GMT+12"])
+def test_pause_by_day_ends_at_ten_in_any_session_time_zone(connect, zone):
+    admin = connect(role="mdm_admin", autocommit=False)
+    value(admin, "select set_config('timezone', %s, true)", zone)
+    admin.execute(AT_NIGHT)
+    ends = "select (paused_until - date_trunc('day', now(), 'UTC'))::text from mdm.v_job_kind where job_kind = %s"
+    assert value(admin, ends, "reindex") == "22:00:00"
+    call(admin, "pause_kind", job_kind="reindex", reason="operator")
+    admin.execute(AT_NIGHT)
+    assert reason(admin) == "operator"
+
+
+@pytest.mark.slow
+def test_reindex_stops_while_a_standby_lags(connect):
+    if not (devserver.find_bin() / "pg_basebackup").exists():
+        missing("pg_basebackup", "these PostgreSQL binaries have no pg_basebackup")
+    with pair() as (primary, standby):
+        conn = connect(dsn=primary.dsn())
+        replica = connect(dsn=standby.dsn())
+        admin = connect(dsn=primary.dsn())
+        admin.execute("create role brake in role mdm_admin, pg_read_all_stats; set session authorization brake")
+        job_id, _ = long_job(conn, make_tenant(conn), "reindex")
+        claimed = claim_one(conn)
+        admin.execute(FOR_STANDBY)
+        assert chunk(conn, claimed, 10)["rows_rebuilt"] == 10
+
+        replica.execute("select pg_wal_replay_pause()")
+        eventually(lambda: value(replica, "select pg_get_wal_replay_pause_state()") == "paused")
+        lag = "select pg_current_wal_lsn() - replay_lsn from pg_stat_replication"
+        replayed = value(replica, "select pg_last_wal_replay_lsn()::text")
+        while value(conn, "select pg_current_wal_lsn() - %s::pg_lsn", replayed) < 101 * 2**20:
+            conn.execute("select pg_logical_emit_message(true, 'test', ''), pg_switch_wal()")
+        admin.execute(FOR_STANDBY)
+        assert reason(admin) == "a standby lags"
+        assert chunk(conn, claimed, 10)["rows_rebuilt"] == 0
+        assert status(conn, job_id) == "pending"
+
+        call(conn, "pause_kind", job_kind="reindex", reason="operator")
+        admin.execute(FOR_STANDBY)
+        replica.execute("select pg_wal_replay_resume()")
+        eventually(lambda: value(conn, lag) < 2**20)
+        admin.execute(FOR_STANDBY)
+        assert reason(admin) == "operator"
+
+        call(conn, "resume_kind", job_kind="reindex")
+        admin.execute(FOR_STANDBY)
+        assert claim_one(conn)["id"] == job_id
