@@ -51,6 +51,7 @@ set mdm.objects_of_kinds = '
   routine _comparable_key 2 text bool;
   routine _conversion_of 1 text;
   routine _convert_value 2 jsonb text;
+  routine _default_search_vector 2 jsonb _text;
   routine _define_search_vector 1 regproc;
   routine _delete_gone_marks 1 _uuid;
   routine _delete_next_gone_marks 0;
@@ -63,7 +64,7 @@ set mdm.objects_of_kinds = '
   routine _enqueue_dispatch_unless_due 0;
   routine _enqueue_leftover_drops 0;
   routine _entity_search_vector 2 jsonb _text;
-  routine _entity_writers 0;
+  routine _entity_writers 1 uuid;
   routine _find_abandonment 2 aa_import timestamptz;
   routine _find_entities 3 uuid uuid _text;
   routine _find_spellings 4 uuid uuid _text bool;
@@ -94,7 +95,6 @@ set mdm.objects_of_kinds = '
   routine _leftover_warnings 1 text;
   routine _link_rows 1 aa_import;
   routine _list_entities 2 uuid uuid;
-  routine _lock_chunk 1 _uuid;
   routine _lock_due_deliveries 5 int8 int4 int4 _uuid _timestamptz;
   routine _lock_import 2 int8 int8;
   routine _lock_import_type 1 aa_import;
@@ -119,7 +119,6 @@ set mdm.objects_of_kinds = '
   routine _read_chunk 3 aa_import int4 _int4;
   routine _read_json 1 jsonb;
   routine _read_position 1 text;
-  routine _rebuild_vectors 2 _uuid _uuid;
   routine _record_email 6 int8 int8 text text text text;
   routine _record_submission 3 uuid int8 timestamptz;
   routine _referenced_keys 1 jsonb;
@@ -144,6 +143,7 @@ set mdm.objects_of_kinds = '
   routine _seed_kinds 0;
   routine _set_index_status 5 text uuid text index_status text;
   routine _set_search_vector 0;
+  routine _set_writing_job 2 int8 uuid;
   routine _settle_attribute_indexes 0;
   routine _settle_gin_indexes 0;
   routine _shorten_value 1 jsonb;
@@ -154,10 +154,13 @@ set mdm.objects_of_kinds = '
   routine _store_deliveries 3 int8 int8 jsonb;
   routine _take_dead_jobs 1 text;
   routine _track_import 1 aa_import;
+  routine _truncated_search_vector 1 jsonb;
   routine _try_import 1 uuid;
+  routine _try_lock_entities 2 _uuid _uuid;
   routine _unfinished_imports 2 uuid uuid;
   routine _unpack 1 jsonb;
   routine _update_endpoints 2 _uuid jsonb;
+  routine _update_stale_vectors 2 _uuid _uuid;
   routine _uuid_of 1 text;
   routine _validate_chunk 4 aa_import int4 bool bool;
   routine _waiting_endpoints 0;
