@@ -211,6 +211,7 @@ def all_kinds_have_their_effect(platform, folder):
     imported = [{"name": "Hamburg", "population": 1900000, "area": 755.22}]
     assert column("select attributes from mdm.ddm_entity where entity_key = 'ham'") == imported
     assert column("select count(*) from mdm.ddm_entity_version") == [3]
+    assert column("select id from mdm.ddm_entity where entity_key = 'ham'")[0].version == 7
     german = "select entity_key from mdm.ddm_entity where search_vector @@ to_tsquery('german', 'Haus')"
     assert column(german) == ["ber"]
     assert column("select index_status::text from mdm.ddm_entity_type_attribute where sortable") == ["active"]
@@ -220,6 +221,14 @@ def all_kinds_have_their_effect(platform, folder):
     assert violations(platform.conn) == {}
     code, out, _ = run(platform.dsn("ops"), "doctor", "--json")
     assert code == 0, [each for each in json.loads(out) if each["state"] == "fail"]
+
+
+def history_names_who_asked(platform):
+    [job_id] = platform.column("select id from mdm.aa_job where job_kind = 'bulk_import'")
+    edit = "update mdm.ddm_entity set attributes = attributes where entity_key = 'ham'"
+    platform.execute(platform.app_dsn(), f"set mdm.job_id = {job_id}", edit)
+    versions = platform.conn.execute("select job_id, requested_by from mdm.ddm_entity_version order by id offset 1")
+    assert versions.fetchall() == [(job_id, "platform_app"), (job_id, "platform_app"), (None, "platform_app")]
 
 
 def dead_delivery_marks_the_platforms_event_as_failed(platform):
@@ -279,6 +288,7 @@ def jobs_wait_for_a_policy_that_was_dropped(platform):
 def test_guide_leads_to_a_working_system_and_nothing_of_the_platform_is_lost(platform, tmp_path):
     old_jobs_run_once_more_and_dead_ones_can_be_replayed(platform, tmp_path)
     all_kinds_have_their_effect(platform, tmp_path)
+    history_names_who_asked(platform)
     dead_delivery_marks_the_platforms_event_as_failed(platform)
 
     objects, contents = set(platform.conn.execute(OBJECTS)), platform.contents()

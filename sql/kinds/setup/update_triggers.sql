@@ -25,7 +25,7 @@ begin
   if v_triggers is not null then
     raise warning 'a reindex changes only search_vector, but fires these update triggers: %', v_triggers
       using hint = 'If a trigger records versions or sends events, limit it with "update of <columns>" or a WHEN '
-        'condition. See "Keep a reindex out of your history" in docs/built-in-jobs/platform-tables.md.';
+        'condition. See docs/built-in-jobs/platform-tables.md#keep-a-reindex-out-of-your-history.';
   end if;
 end
 $$;

@@ -139,7 +139,7 @@ end
 $$;
 
 create trigger record_version
-  after insert or update of attributes on ddm_entity
+  after insert or update on ddm_entity
   for each row execute function record_entity_version();
 
 create table ddm_attachment (
