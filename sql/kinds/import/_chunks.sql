@@ -158,7 +158,11 @@ as $$
             when 'boolean' then 'true or false'
             when 'date' then 'a date (YYYY-MM-DD)'
             when 'timestamp' then 'a timestamp (YYYY-MM-DDTHH:MM:SS)'
-            when 'json' then 'JSON' || coalesce(' (imports take ' || nullif(a.data_type, 'json') || ' as JSON)', '')
+            when 'json' then case a.data_type
+              when 'json' then 'JSON'
+              when 'money' then 'an amount without a currency, or JSON'
+              else format('JSON (imports take %s as JSON)', a.data_type)
+            end
             else 'blank, because imports do not know its data type'
           end,
           to_jsonb(left(

@@ -69,7 +69,8 @@ def test_every_published_type_imports_and_sorts(request, database):
     [
         ("integer", "1.5", 'a whole number, got "1.5"'),
         ("integer", True, 'a whole number, got "true"'),
-        ("money", "12 EUR", 'JSON (imports take money as JSON), got "12 EUR"'),
+        ("money", "12 EUR", 'an amount without a currency, or JSON, got "12 EUR"'),
+        ("multi_enum", "red", 'JSON (imports take multi_enum as JSON), got "red"'),
         ("json", "1e999999", 'JSON, got "1e999999"'),
         ("json", '"\\u0000"', 'JSON, got "\\"\\\\u0000\\""'),
         ("json", {"error": "#N/A"}, 'JSON, got "error: #N/A"'),
