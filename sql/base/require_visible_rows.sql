@@ -1,5 +1,12 @@
 -- Every function and view that relies on a platform's table calls this before it draws a conclusion from the rows.
 -- Views call it with their reader's privileges, which is why everybody may.
+--
+-- If no policy lets us read a table, the planner drops a query or inner join on it, with all its conditions. So a view
+-- of such a table makes this call in a branch of a UNION ALL that returns no row:
+--
+--   - The branch comes first, so that a reader's LIMIT cannot end the query before it.
+--   - It has OFFSET 0, or the planner would drop it because the reader's filter is false for its NULLs.
+--   - The union is a subquery. At the top of a view, the planner would flatten it and lose the security barrier.
 create or replace function mdm.require_visible_rows(
   p_select text[] default null,
   p_insert text[] default null,

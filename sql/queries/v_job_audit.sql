@@ -1,30 +1,34 @@
 -- The job system's entries in the audit log. A platform's own entries are left out. The log has no tenant policy, so
 -- the view repeats the rule of mdm.bound_tenants, which its readers may not call.
 create or replace view mdm.v_job_audit with (security_barrier = true) as
-select a.occurred_at, a.action::text as action, a.object_type::text as object_type, a.object_id::text as object_id,
-  a.tenant_id::uuid as tenant_id, t.name::text as tenant_name, p.name::text as actor,
-  a.session_role::name as session_role,
-  -- Redact again: the kind may have gained keys since the entry was written.
-  mdm._redact(a.payload, coalesce(k.redact, '{}'), 0) as detail
-from mdm.aa_audit_log a
-cross join (
-  select array_agg(pt.tenant_id) as tenant_ids
-  from mdm.aa_principal_tenant pt
-  where pt.principal_id = any (coalesce(
-    nullif(array(select o.id from mdm.aa_principal o where o.role_name = session_user), '{}'),
-    array(select o.id from mdm.aa_principal o where o.name = 'unknown')))) bound
-left join mdm.aa_job_kind k on k.job_kind = a.payload ->> 'job_kind'
-left join mdm.aa_tenant t on t.id = a.tenant_id
-left join mdm.aa_principal p on p.id = a.actor_principal_id
--- As text, because this transaction may have added the values to a platform's enum, and then cannot use them yet.
-where a.action::text in ('job_enqueued', 'job_done', 'job_dlq', 'job_replay', 'job_discard', 'job_stop',
-    'job_kind_changed', 'job_schedule_changed')
-  and mdm.require_isolation()
-  and (bound.tenant_ids is null or a.tenant_id = any (bound.tenant_ids))
-union all
--- In a branch of its own, because the planner drops all conditions on a table that has no policy for us.
-select (null::mdm.aa_audit_log).occurred_at, null, null, null, null, null, null, null, null
-where not mdm.require_visible_rows('{aa_audit_log}');
+select v.*
+from (
+  -- require_visible_rows.sql explains this form.
+  (select (null::mdm.aa_audit_log).occurred_at, null::text as action, null::text as object_type,
+    null::text as object_id, null::uuid as tenant_id, null::text as tenant_name, null::text as actor,
+    null::name as session_role, null::jsonb as detail
+  where not mdm.require_visible_rows('{aa_audit_log}')
+  offset 0)
+  union all
+  select a.occurred_at, a.action::text, a.object_type::text, a.object_id::text, a.tenant_id::uuid, t.name::text,
+    p.name::text, a.session_role::name,
+    -- Redact again: the kind may have gained keys since the entry was written.
+    mdm._redact(a.payload, coalesce(k.redact, '{}'), 0)
+  from mdm.aa_audit_log a
+  cross join (
+    select array_agg(pt.tenant_id) as tenant_ids
+    from mdm.aa_principal_tenant pt
+    where pt.principal_id = any (coalesce(
+      nullif(array(select o.id from mdm.aa_principal o where o.role_name = session_user), '{}'),
+      array(select o.id from mdm.aa_principal o where o.name = 'unknown')))) bound
+  left join mdm.aa_job_kind k on k.job_kind = a.payload ->> 'job_kind'
+  left join mdm.aa_tenant t on t.id = a.tenant_id
+  left join mdm.aa_principal p on p.id = a.actor_principal_id
+  -- As text, because this transaction may have added the values to a platform's enum, and then cannot use them yet.
+  where a.action::text in ('job_enqueued', 'job_done', 'job_dlq', 'job_replay', 'job_discard', 'job_stop',
+      'job_kind_changed', 'job_schedule_changed')
+    and mdm.require_isolation()
+    and (bound.tenant_ids is null or a.tenant_id = any (bound.tenant_ids))) v;
 
 comment on view mdm.v_job_audit is
   'The audit log''s entries about jobs, signals, kinds and schedules, including those of deleted jobs. A login that '

@@ -7,14 +7,15 @@ with bound as materialized (
   where pt.principal_id = any (coalesce(
     nullif(array(select o.id from mdm.aa_principal o where o.role_name = session_user), '{}'),
     array(select o.id from mdm.aa_principal o where o.name = 'unknown'))))
-select t.id::uuid as tenant_id, t.name::text as tenant_name
-from mdm.aa_tenant t
-where mdm.require_isolation()
-  and (not exists (select from bound) or t.id in (select b.tenant_id from bound b))
-union all
--- In a branch of its own, because the planner drops all conditions on a table that has no policy for us.
-select null, null
-where not mdm.require_visible_rows('{aa_tenant}');
+select v.*
+from (
+  -- require_visible_rows.sql explains this form.
+  (select null::uuid as tenant_id, null::text as tenant_name where not mdm.require_visible_rows('{aa_tenant}') offset 0)
+  union all
+  select t.id::uuid, t.name::text
+  from mdm.aa_tenant t
+  where mdm.require_isolation()
+    and (not exists (select from bound) or t.id in (select b.tenant_id from bound b))) v;
 
 comment on view mdm.v_job_tenant is
   'The tenants, including those without jobs. A login that is bound to tenants sees only those.';

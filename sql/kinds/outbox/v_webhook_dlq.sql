@@ -1,29 +1,31 @@
 -- Dead deliveries, newest first, without the endpoint's secret. A tenant-bound login sees only its own, by the same
 -- rule as the policy on aa_job.
 create or replace view mdm.v_webhook_dlq with (security_barrier = true) as
-select d.event_id, d.endpoint_id, o.tenant_id, o.event_type, mdm.visible_url(w.url) as url, w.enabled, d.attempts,
-  d.response_status, d.last_error, d.completed_at, o.created_at
-from mdm.aa_webhook_delivery d
-join mdm.aa_outbox_event o on o.id = d.event_id
-join mdm.aa_webhook_endpoint w on w.id = d.endpoint_id
-where mdm.require_isolation()
-  and d.status = 'dlq'
-  and coalesce(
-    w.tenant_id = any ((select nullif(array(
-      select pt.tenant_id
-      from mdm.aa_principal_tenant pt
-      where pt.principal_id = any (coalesce(
-        nullif(array(select p.id from mdm.aa_principal p where p.role_name = session_user), '{}'),
-        array(select p.id from mdm.aa_principal p where p.name = 'unknown')))), '{}'))::uuid[]),
-    true)
-union all
--- In a branch of its own, because the planner drops all conditions on a table that has no policy for us.
--- The columns keep the types that they have in the platform's tables.
-select (n.d).event_id, (n.d).endpoint_id, (n.o).tenant_id, (n.o).event_type, null, (n.w).enabled, (n.d).attempts,
-  (n.d).response_status, (n.d).last_error, (n.d).completed_at, (n.o).created_at
-from (select null::mdm.aa_webhook_delivery as d, null::mdm.aa_outbox_event as o, null::mdm.aa_webhook_endpoint as w) n
-where not mdm.require_visible_rows('{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}')
-order by completed_at desc, event_id desc;
+select v.*
+from (
+  -- require_visible_rows.sql explains this form. The columns keep the types that they have in the platform's tables.
+  (select (n.d).event_id, (n.d).endpoint_id, (n.o).tenant_id, (n.o).event_type, null::text as url, (n.w).enabled,
+    (n.d).attempts, (n.d).response_status, (n.d).last_error, (n.d).completed_at, (n.o).created_at
+  from (select null::mdm.aa_webhook_delivery, null::mdm.aa_outbox_event, null::mdm.aa_webhook_endpoint) n (d, o, w)
+  where not mdm.require_visible_rows('{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}')
+  offset 0)
+  union all
+  select d.event_id, d.endpoint_id, o.tenant_id, o.event_type, mdm.visible_url(w.url), w.enabled, d.attempts,
+    d.response_status, d.last_error, d.completed_at, o.created_at
+  from mdm.aa_webhook_delivery d
+  join mdm.aa_outbox_event o on o.id = d.event_id
+  join mdm.aa_webhook_endpoint w on w.id = d.endpoint_id
+  where mdm.require_isolation()
+    and d.status = 'dlq'
+    and coalesce(
+      w.tenant_id = any ((select nullif(array(
+        select pt.tenant_id
+        from mdm.aa_principal_tenant pt
+        where pt.principal_id = any (coalesce(
+          nullif(array(select p.id from mdm.aa_principal p where p.role_name = session_user), '{}'),
+          array(select p.id from mdm.aa_principal p where p.name = 'unknown')))), '{}'))::uuid[]),
+      true)) v
+order by v.completed_at desc, v.event_id desc;
 
 comment on view mdm.v_webhook_dlq is
   'Dead deliveries, newest first. Requeue them with mdm.replay_deliveries(endpoint_id).';

@@ -1,6 +1,8 @@
 -- The progress of each unfinished reindex. The entities are counted on every read, so its cost grows with their number.
 create or replace view mdm.v_reindex_progress with (security_barrier = true) as
-select j.id, j.status, j.tenant_id, t.type_key,
+select j.id, j.status, j.tenant_id,
+  -- A subquery, or a filter on this column would make the join an inner one: see require_visible_rows.sql.
+  (select t.type_key) as type_key,
   p.rows_rebuilt, r.rows_registered,
   -- A row that was added before the position is already correct, and is never visited.
   case when r.rows_registered = 0 then 100
