@@ -48,7 +48,7 @@ $$;
 
 -- Returns true if a policy lets the current role do anything in this table, and false if that is unknown.
 -- This function is a shortcut for the usual case, and much faster than the full check in _hiding_policies: the table
--- has the policy that the full check asks for, and no restrictive policy applies.
+-- has a policy for all commands whose expressions are `true`, and no restrictive policy applies.
 create or replace function mdm._has_our_policy(p_table regclass)
 returns boolean
 language plpgsql
@@ -60,8 +60,10 @@ declare
 begin
   return (
     select bool_and(p.polpermissive) and bool_or(case
-      when p.polroles = array[c_role] and p.polcmd = '*' and p.polwithcheck is null
-        then pg_get_expr(p.polqual, p.polrelid) = 'true' end)
+      -- Printing an expression is slow, so first look at the stored form, which shows whether it is a constant.
+      when p.polcmd = '*' and starts_with(p.polqual::text, '{CONST')
+        then pg_get_expr(p.polqual, 0) = 'true'
+          and coalesce(pg_get_expr(p.polwithcheck, p.polrelid) = 'true', true) end)
     from pg_catalog.pg_policy p
     where p.polrelid = p_table
       and exists (select from unnest(p.polroles) r (id) where r.id = 0 or pg_has_role(c_role, r.id, 'usage'))) is true;

@@ -37,6 +37,9 @@ POLICIES = {
     "ours too": f"{OPEN} {SOME} using (n = 1)",
     "for everybody": f"{SOME} using (true)",
     "for a group of ours": f"{SOME} to test_group using (true)",
+    "for two roles, with a check": f"{SOME} to test_other, mdm_owner using (true) with check (true)",
+    "false": f"{SOME} using (false)",
+    "false check": f"{SOME} using (true) with check (false)",
     "for another role": f"{SOME} to test_other using (true)",
     "our name is taken": "create policy mdm_jobs on mdm.note using (n = 1)",
     "select": f"{SOME} for select using (true)",
@@ -111,6 +114,15 @@ def test_check_refuses_exactly_where_rows_are_out_of_reach_and_its_remedy_works(
                     conn.execute(statements.replace("<roles that do not include mdm_owner>", "test_other"))
                     assert remedy(conn, command) is None
                     assert reaches_all_rows(conn, command)
+
+
+@pytest.mark.parametrize(
+    "policies", ["ours too", "for everybody", "for a group of ours", "for two roles, with a check"]
+)
+def test_every_spelling_of_an_open_policy_takes_the_shortcut(conn, policies):
+    with conn.transaction(force_rollback=True):
+        conn.execute(f"{TABLE} {POLICIES[policies]}; set local role mdm_owner")
+        assert value(conn, "select mdm._has_our_policy('mdm.note')")
 
 
 @pytest.fixture
