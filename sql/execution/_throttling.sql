@@ -14,6 +14,10 @@
 --   - No job has succeeded, and this job has overtaken none. Then the provider is to blame. The job's delay does not
 --     grow, so that a backlog resumes as soon as the provider recovers.
 --
+-- A success counts only if its job was claimed after this job was first throttled, and after a success last counted.
+-- So it may come from a job that ran beside this one and ended later. But the jobs that were in flight when an outage
+-- began cannot make a delay grow, however long they take.
+--
 -- Rejected: a delay that grows whenever a job is throttled. After a provider's outage, jobs would wait as long again as
 -- the outage had lasted. And during the outage, the delays would leave gaps between the cool-downs, which would silence
 -- the warning that no job gets through.
@@ -149,15 +153,17 @@ declare
   c_has_overtaken constant boolean := mdm._has_overtaken(p_job, p_cool_down, p_previous.refused_at);
   c_queued constant interval := io_throttling.refused_at
     - greatest(p_previous.refused_at + p_previous.cool_down_left, p_previous.delayed_until);
+  c_since constant timestamptz := coalesce(p_previous.evidence_since, p_previous.refused_at);
   c_others_got_through constant boolean := exists (
     select
-    from mdm._recently_done_jobs(p_cool_down.limit_name, p_previous.refused_at) d
-    where d.claimed_at > p_previous.refused_at
+    from mdm._recently_done_jobs(p_cool_down.limit_name, c_since) d
+    where d.claimed_at > c_since
       and mdm._is_in_scope(p_cool_down, d.tenant_id, d.lock_key));
   v_cap interval;
   v_delay interval;
 begin
   io_throttling.refusals := mdm._increment(p_previous.refusals);
+  io_throttling.evidence_since := case when not c_others_got_through then c_since end;
   -- A provider that is merely busy throttles many running jobs together. Only the first of them, which began the
   -- cool-down, has held anybody up. So the others get no strike, unless they have overtaken a job.
   io_throttling.strikes := p_previous.strikes
@@ -207,7 +213,7 @@ begin
     mdm._progress_of(p_job), 1 as refusals, 0 as strikes,
     p_cool_down.job_id = p_job.id and p_cool_down.ends_at = p_cool_down.started_at + p_length as began_cool_down,
     p_cool_down.ends_at - clock_timestamp() as cool_down_left, null::timestamptz as delayed_until,
-    false as stands_aside, mdm._key_in_name(p_cool_down.limit_name) as lock_key
+    false as stands_aside, mdm._key_in_name(p_cool_down.limit_name) as lock_key, null::timestamptz as evidence_since
   into v_throttling;
   -- A runner saves the step jobrunner.chunk for a throttled run that has committed a chunk of its work. That is
   -- progress, so the counts start again. But every run may be repeating the same chunk, so a job that overtakes others

@@ -34,7 +34,8 @@ KINDS = ("sync", "push")
 COOL_DOWN_SECONDS = 60
 BACKDATE = """
     with refusals as (
-      update mdm.aa_job_refusal set refused_at = refused_at - %(by)s, delayed_until = delayed_until - %(by)s)
+      update mdm.aa_job_refusal set refused_at = refused_at - %(by)s, delayed_until = delayed_until - %(by)s,
+        evidence_since = evidence_since - %(by)s)
     update mdm.aa_job
     set created_at = created_at - %(by)s, available_at = available_at - %(by)s, due_at = due_at - %(by)s,
       claimed_at = claimed_at - %(by)s, completed_at = completed_at - %(by)s"""
@@ -214,6 +215,36 @@ def test_job_that_began_before_the_outage_proves_nothing(conn):
     wait(conn)
     cool_down(conn, claim_one(conn, "sync"))
     assert own_delay(conn, refused["id"]) == 0
+
+
+@pytest.mark.parametrize("lasts", [0, 3], ids=["ends just after it", "outlasts three cool-downs"])
+def test_jobs_that_run_beside_it_show_that_it_is_to_blame(conn, lasts):
+    bad = enqueue(conn, "sync")
+    running, delays = [], []
+    for _ in range(3 + lasts):
+        enqueue(conn, "sync")
+        refused, good = sorted(claim(conn, "sync", limit=2), key=lambda each: each["id"])
+        cool_down(conn, refused)
+        delays.append(own_delay(conn, bad))
+        running.append(good)
+        if len(running) > lasts:
+            finish(conn, running.pop(0))
+        wait(conn)
+    assert not any(delays[:-1])
+    assert delays[-1] > 1.5
+
+
+@pytest.mark.parametrize("was_throttled_before", [False, True])
+def test_jobs_that_end_one_by_one_during_an_outage_make_no_delay_grow(conn, was_throttled_before):
+    job_id = enqueue(conn, "sync", priority=200)
+    if was_throttled_before:
+        play(conn, 1, job_id.__eq__)
+    enqueue_many(conn, "sync", 5)
+    for in_flight in claim(conn, "sync", limit=5):
+        cool_down(conn, claim_one(conn, "sync"))
+        assert own_delay(conn, job_id) <= (2.5 if was_throttled_before else 0)
+        finish(conn, in_flight)
+        wait(conn, 4)
 
 
 def test_other_tenants_prove_nothing_about_a_tenants_own_budget(conn):
