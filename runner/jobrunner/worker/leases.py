@@ -55,8 +55,7 @@ class Lease:
     ending: bool = False  # somebody has the right to end it
     finish: Finish = Finish.NONE
     is_lost: bool = False  # the heartbeat has found that it is no longer running under this lease
-    rejection_logged: bool = False
-    is_refused_alone: bool = False  # its outcome was refused, but another job could be finished since
+    was_refused: bool = False  # the database has refused its outcome
     progress: str | None = None  # the latest that the handler reported, as JSON
     saved_progress: str | None = None
 

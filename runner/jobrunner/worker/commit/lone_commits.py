@@ -33,7 +33,6 @@ from jobrunner.logs import event, job_event
 from jobrunner.worker.commit.completer import Completer, completion_rejected, without_unreadable_steps
 from jobrunner.worker.commit.transaction import Cause, CommitFailure, Committed, commit
 from jobrunner.worker.leases import Lease
-from jobrunner.worker.reporter import note_rejected
 from jobrunner.worker.runtime import Runtime
 
 THREADS: Final = 8  # each has a connection
@@ -99,7 +98,8 @@ class LoneCommits:
         return self._count == 0
 
     def submit(self, job: Uncommitted) -> None:
-        retry = CompletionRetry(partial(note_rejected, job.lease), self._runtime.stopping, holds_transaction=False)
+        report = partial(self._runtime.reporter.refusals.add, job.lease)
+        retry = CompletionRetry(report, self._runtime.stopping, holds_transaction=False)
         with self._changed:
             if self._unused and self._count >= THREADS - len(self._unused):
                 self._start_thread()
@@ -230,8 +230,6 @@ class LoneCommits:
         """End the job, or return the pause before its statements are sent again."""
         job = pending.job
         error = failure.error
-        if failure.is_completion_refused:
-            self._runtime.reporter.refusals.add(job.lease)
         if failure.has_purged_job:
             return self._end(pending, outcome_of(lease_lost(error)))
         if job.lease.is_lost or failure.cause is Cause.LEASE_LOST:

@@ -62,11 +62,6 @@ class CommitFailure:
     culprit: int | None = None  # the index of the job whose statement was running
 
     @property
-    def is_completion_refused(self) -> bool:
-        """Whether the writes went through, and the completion did not."""
-        return not self.in_write and self.cause in (Cause.REJECTED, Cause.CONFLICT, Cause.INTERRUPTED)
-
-    @property
     def has_purged_job(self) -> bool:
         """Whether the writes have erased a job that was to commit with them. The rollback has brought it back."""
         return self.error.sqlstate == LEASE_LOST and self.error.diag.message_detail == PURGED_ITSELF
