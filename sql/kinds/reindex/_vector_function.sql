@@ -58,11 +58,11 @@ set search_path = pg_catalog, pg_temp
 as $$
 begin
   execute 'create or replace function mdm._search_vector(p_entity mdm.ddm_entity, p_keys text[]) '
-    'returns tsvector language sql stable '
-    || coalesce('set search_path = pg_catalog, pg_temp return ' || p_function::text || '(p_entity, p_keys)',
-      -- A body in quotes binds nothing, so the platform remains free to alter its table. Without a SET clause,
-      -- PostgreSQL inlines it into the trigger.
-      'as ''select mdm._entity_search_vector(p_entity.attributes, p_keys)''');
+    'returns tsvector stable set search_path = pg_catalog, pg_temp '
+    || coalesce('language sql return ' || p_function::text || '(p_entity, p_keys)',
+      -- A body in quotes binds nothing, so the platform remains free to alter its table.
+      'language plpgsql as ''begin return d.vector from mdm._default_search_vector(p_entity.attributes, p_keys) d; '
+        'end''');
   comment on function mdm._search_vector(mdm.ddm_entity, text[]) is
     'Returns an entity''s search vector. mdm.set_search_vector_function rewrites this function.';
 end

@@ -2,11 +2,13 @@
 
 -- Returns the search vector of the first 100,000 characters of the strings and numbers in p_values.
 -- A tsvector holds at most 1 MB, and a character can take about 7 bytes. One huge entity must not fail its whole chunk.
+-- As a subquery of its caller, this would be set up anew for each row that the trigger sees.
 create or replace function mdm._truncated_search_vector(p_values jsonb)
 returns tsvector
 language sql
 immutable
 parallel safe
+set search_path = pg_catalog, pg_temp
 as $$
   select to_tsvector('pg_catalog.simple', left(string_agg(v.value, ' '), 100000))
   from jsonb_array_elements_text(
@@ -16,13 +18,13 @@ $$;
 -- Returns one row with the search vector of the attributes in p_keys. It uses the configuration "simple", and covers
 -- the strings and numbers at any depth. A platform can replace this default with mdm.set_search_vector_function.
 -- A call would cost as much as the vector. PostgreSQL inlines a function with a subquery only if it returns a table,
--- and has no SET clause.
+-- and has no SET clause. The body has no quotes, so its names are bound now, and the caller's search_path is not used.
 create or replace function mdm._default_search_vector(p_attributes jsonb, p_keys text[])
 returns table (vector tsvector)
 language sql
 immutable
 parallel safe
-as $$
+return (
   select case
     -- The size spares most entities the conversion to text.
     when pg_column_size(s.searchable) <= 10000 or length(s.searchable::text) <= 100000
@@ -38,26 +40,24 @@ as $$
         where (k.key = any(p_keys)) is not true)
       else '{}'
     end
-    offset 0) s (searchable);  -- computed once
-$$;
+    offset 0) s (searchable)  -- computed once
+);
 
--- Returns the default search vector of a single entity. PL/pgSQL keeps the plan from one call to the next.
+-- Returns the default search vector of a single entity.
 create or replace function mdm._entity_search_vector(p_attributes jsonb, p_keys text[])
 returns tsvector
 language plpgsql
 immutable
 parallel safe
+set search_path = pg_catalog, pg_temp
 as $$
-declare
-  v_vector tsvector;
 begin
-  select d.vector into v_vector from mdm._default_search_vector(p_attributes, p_keys) d;
-  return v_vector;
+  return d.vector from mdm._default_search_vector(p_attributes, p_keys) d;
 end
 $$;
 
 comment on function mdm._entity_search_vector(jsonb, text[]) is
-  'Returns the default search vector of the attributes in p_keys, never NULL. Those who write ddm_entity call it.';
+  'Returns the default search vector of the attributes in p_keys, never NULL. Granted to writers of ddm_entity.';
 
 -- Returns the sorted keys of a type's searchable attributes.
 create or replace function mdm._searchable_keys(p_entity_type_id uuid)

@@ -83,7 +83,7 @@ to mdm_worker, mdm_admin;
 grant select on mdm.v_webhook_dlq, mdm.v_reindex_progress to mdm_monitor, mdm_admin;
 
 -- To create a trigger, the owner of the stand-ins must be allowed to call its function. _entity_search_vector is pure;
--- its trigger calls it as the writer.
+-- it marks the roles that may fire the trigger of ddm_entity.
 grant execute on function
   mdm.enqueue_bulk_import(),
   mdm.enqueue_outbox_dispatch(),

@@ -6,8 +6,7 @@ declare
   c_for_each_row constant int := 1;
   v_triggers text;
 begin
-  select string_agg(format('%I on %s.%I', t.tgname, c.relnamespace::regnamespace, c.relname), ', '
-    order by c.relname, t.tgname)
+  select string_agg(format('%I on %s.%I', t.tgname, c.relnamespace::regnamespace, c.relname), ', ' order by t.tgname)
   into v_triggers
   from pg_catalog.pg_trigger t
   join pg_catalog.pg_class c on c.oid = t.tgrelid
