@@ -10,12 +10,22 @@ begin
     new.search_vector := mdm._search_vector(new, mdm.searchable_keys(new.entity_type_id));
     return new;
   end if;
-  new.search_vector := mdm._search_vector(new, array(
-    select a.attribute_key
-    from mdm.ddm_entity_type_attribute a
-    where a.entity_type_id = new.entity_type_id
-      and a.searchable
-    order by a.attribute_key));
+  -- One statement with the default inlined, because the calls would cost as much as the vector. mdm._search_vector has
+  -- a bound body only while a platform's function is registered.
+  select case
+    when pg_catalog.pg_get_function_sqlbody('mdm._search_vector(mdm.ddm_entity, text[])'::regprocedure) is null
+    then (select d.vector from mdm._default_search_vector(new.attributes, k.keys) d)
+    else mdm._search_vector(new, k.keys)
+  end
+  into new.search_vector
+  from (
+    select array(
+      select a.attribute_key::text
+      from mdm.ddm_entity_type_attribute a
+      where a.entity_type_id = new.entity_type_id
+        and a.searchable
+      order by a.attribute_key)
+    offset 0) k (keys);  -- read once
   return new;
 end
 $$;
