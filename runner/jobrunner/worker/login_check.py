@@ -6,7 +6,7 @@ The runner's open sessions survive a new password, so a handler that connects is
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from contextlib import closing
 from math import inf
 from time import monotonic
@@ -51,7 +51,7 @@ class LoginCheck:
         self._lock = threading.Lock()
         self._tried_at = -inf
         self._failure: str | None = None  # of the latest login
-        self._checked_at: dict[Hashable, float] = {}  # by type of error
+        self._checked_at: dict[tuple[type, str, bool], float] = {}  # by type of error
 
     def explain(self, error: BaseException, *, started_at: float) -> str | None:
         """Return why the error of a run is not its job's fault, or None if it is. This may wait for a login."""
