@@ -49,7 +49,7 @@ SHARED = [
 FOR_ALL = re.compile(r"claim_deliveries|enqueue_next_dispatch|heartbeat_step\(p_part => '(timers|cleanup)")
 # Summaries of the whole queue, and lookups that refuse a name that several tenants have.
 NOT_FOR_ALL = re.compile(
-    r"v_job_(checks|health)|job_(metrics|warnings)|import_targets|locate_celery|(get|delete)_value"
+    r"v_job_(checks|health)|job_(metrics|warnings)|find_jobs_left|import_targets|locate_celery|(get|delete)_value"
 )
 OF_CLAIM = re.compile(r'"(lease_no|claimed_together)": \d+')
 IS_SHARED = re.compile("|".join(SHARED))
