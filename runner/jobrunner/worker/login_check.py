@@ -15,7 +15,6 @@ from typing import Final
 import psycopg
 
 from jobrunner.client.dropped_role import proves_dropped_role, suggests_dropped_role
-from jobrunner.client.server_error import server_error
 from jobrunner.db.call import first_line, read, send
 from jobrunner.db.connect import Target, connect
 from jobrunner.db.connect_failures import (
@@ -30,7 +29,8 @@ from jobrunner.db.reconnect import OutageTracker
 from jobrunner.execution.free_retries import DROPPED_ROLE
 from jobrunner.middleware import causes_of
 
-INTERVAL_SECONDS: Final = 1.0  # between two logins for the same type of error
+INTERVAL_SECONDS: Final = 1.0  # for so long, a login answers for known errors, and a failed one for all
+MAX_KNOWN_ERRORS: Final = 1000
 
 
 def find_symptom(error: BaseException | None) -> BaseException | None:
@@ -51,7 +51,7 @@ class LoginCheck:
         self._lock = threading.Lock()
         self._tried_at = -inf
         self._failure: str | None = None  # of the latest login
-        self._checked_at: dict[tuple[type, str, bool], float] = {}  # by type of error
+        self._known_errors: set[str] = set()  # those that handlers have raised although the runner could log in
 
     def explain(self, error: BaseException, *, started_at: float) -> str | None:
         """Return why the error of a run is not its job's fault, or None if it is. This may wait for a login."""
@@ -61,24 +61,26 @@ class LoginCheck:
         if isinstance(symptom, RoleDropped) or proves_dropped_role(symptom):
             return DROPPED_ROLE
         logins = self._target.logins
-        failure = None if logins.dropped_at >= started_at else self._check(symptom)
+        failure = None if logins.dropped_at >= started_at else self._check(first_line(symptom))
         return DROPPED_ROLE if logins.dropped_at >= started_at else failure
 
-    def _check(self, error: BaseException) -> str | None:
+    def _check(self, error: str) -> str | None:
         """Return why the runner cannot log in, if it cannot.
 
-        A series of similar errors shares one login a second. Their texts may all differ, as with a schema for each
-        tenant. Another type of error gets a login at once, because the password may have changed since the latest one.
+        The password may have changed since the latest login, so a new error gets another at once. Errors are known by
+        their text, because one job's missing table has the same class as another's dropped role.
         """
         asked_at = monotonic()
-        names_our_user = any(f'"{user}"' in str(error) for user in self._target.logins.users)
-        error_type = (type(error), server_error(error).sqlstate, names_our_user)
         with self._lock:
-            is_due = asked_at >= self._checked_at.get(error_type, -inf) + INTERVAL_SECONDS
-            if is_due and self._tried_at <= asked_at:
+            is_recent = monotonic() < self._tried_at + INTERVAL_SECONDS
+            may_reuse = is_recent and (self._failure is not None or error in self._known_errors)
+            if self._tried_at <= asked_at and not may_reuse:
                 self._tried_at = monotonic()
                 self._failure = self._log_in()
-                self._checked_at[error_type] = monotonic()
+            if len(self._known_errors) >= MAX_KNOWN_ERRORS:
+                self._known_errors.clear()
+            if self._failure is None:
+                self._known_errors.add(error)
             return self._failure
 
     def _log_in(self) -> str | None:

@@ -111,20 +111,20 @@ def test_other_refusals_fail_the_job(admin, login, case):
         assert served.pool.ready == (case == "runner can log in")
 
 
-def test_errors_of_one_type_share_a_login_each_second_and_hide_no_rotation(admin, login, monkeypatch):
+def test_new_error_gets_a_login_at_once_and_known_ones_share_one_each_second(admin, login, monkeypatch):
     clock, logins, dsn = [0.0], [], login.dsn
     monkeypatch.setattr(login_check, "monotonic", lambda: clock[-1])
     check = LoginCheck(Target(lambda: logins.append(clock[-1]) or dsn), OutageTracker(), lambda: None)
-    errors = [error_of(partial(admin.execute, f"select from tenant_{n}.orders")) for n in range(20)]
-    errors += [error_of(partial(psycopg.connect, dsn, user=f"stranger_{n}")) for n in range(5)]
+    errors = [error_of(partial(admin.execute, f"select from tenant_{n}.orders")) for n in range(2)]
+    errors.append(error_of(lambda: psycopg.connect(dsn, user="stranger")))
     for now in (0, 0.9, 1):
         clock.append(now)
-        assert not any(check.explain(error, started_at=0) for error in errors)
-    assert logins == [0, 0, 1, 1]
+        assert not any(check.explain(error, started_at=0) for error in errors * 20)
+    assert logins == [0, 0, 0, 1]
     login.rotate()
     own = error_of(lambda: psycopg.connect(dsn))
     assert all(check.explain(own, started_at=0) for _ in range(50))
-    assert logins == [0, 0, 1, 1, 1]
+    assert logins == [0, 0, 0, 1, 1]
 
 
 def test_full_server_does_not_excuse_a_jobs_own_error(admin, login):
