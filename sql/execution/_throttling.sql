@@ -16,7 +16,7 @@
 --
 -- A success counts only if its job was claimed after this job was first throttled, and after a success last counted.
 -- So it may come from a job that ran beside this one and ended later. But the jobs that were in flight when an outage
--- began cannot make a delay grow, however long they take.
+-- began count once at most, however long they take, and only if this job was being throttled already.
 --
 -- Rejected: a delay that grows whenever a job is throttled. After a provider's outage, jobs would wait as long again as
 -- the outage had lasted. And during the outage, the delays would leave gaps between the cool-downs, which would silence
@@ -222,6 +222,7 @@ begin
   if found then
     v_previous.refusals := 0;
     v_previous.strikes := 0;
+    v_previous.evidence_since := null;
   end if;
   if v_previous.progress is not distinct from v_throttling.progress
     and (v_previous.refusals > 0 or mdm._has_overtaken(p_job, p_cool_down, v_previous.refused_at))

@@ -32,7 +32,8 @@ from (
 
 comment on view mdm.v_job_audit is
   'The audit log''s entries about jobs, signals, kinds and schedules, including those of deleted jobs. A login that '
-  'is bound to tenants sees only theirs. Filter by occurred_at, or the whole log is scanned.';
+  'is bound to tenants sees only theirs. Compare occurred_at with a timestamptz, not a date, or the whole log is '
+  'scanned.';
 comment on column mdm.v_job_audit.occurred_at is 'Time of the action.';
 comment on column mdm.v_job_audit.action is 'What happened, such as job_discard.';
 comment on column mdm.v_job_audit.object_type is 'Type of the object, such as job, job_kind, job_schedule or signal.';
