@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from jobrunner.kinds.bulk_import.keys import split_key
 from jobrunner.kinds.bulk_import.rejects import ESCAPED
 from jobrunner.kinds.bulk_import.shape import ROUNDED
 
@@ -29,7 +30,7 @@ class DoubtfulRows:
         self._last_bare_row = ""
 
     def observe(self, lines: Sequence[int], keys: Sequence[Any], others: Sequence[Sequence[Any]]) -> None:
-        """Look at some rows. `others` has the imported columns that are not part of the key."""
+        """Look at some rows. `others` has the columns in which a real row has a value beside its key."""
         if not lines:
             return
         self._last_key = str(keys[-1])
@@ -50,7 +51,7 @@ class DoubtfulRows:
                 else f"{self._bare_rows:,} rows have only a key, the last in {self._last_bare_row}"
             )
             notes.append(f"{rows}; such a row is read as an entity, so remove it if it is a footer or heading")
-        if TOTAL.fullmatch(self._last_key):
+        if any(map(TOTAL.fullmatch, split_key(self._last_key))):
             notes.append(f"the last row becomes the entity {self._last_key!r}; if it is a sum, remove it")
         return notes
 

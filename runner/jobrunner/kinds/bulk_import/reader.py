@@ -145,7 +145,8 @@ class Reader:
         warnings: Warnings = {}
         is_tidy = not self._nulls
         doubtful_rows = DoubtfulRows()
-        imported = self.layout.attributes.keys() - self.layout.keys
+        # If only keys are imported, the ignored columns are all that tells a row from a footer.
+        others = self.layout.attributes.keys() - self.layout.keys or self.layout.ignored.difference(self.layout.keys)
         rejected = 0
         first_reject = ""
         for batch in self._batches():
@@ -156,7 +157,7 @@ class Reader:
             self.rows += len(batch.lines) + len(batch.malformed)
             is_tidy = is_tidy and batch.is_tidy
             keys = self._keys(batch)
-            doubtful_rows.observe(batch.lines, keys, [batch.columns[at] for at in imported])
+            doubtful_rows.observe(batch.lines, keys, [batch.columns[at] for at in others])
             for _, _, cells in batch.malformed:
                 strays.update(self._shape.stray_columns(cells))
             self._observe(batch, warnings)
@@ -173,13 +174,22 @@ class Reader:
             self.notes += spelling.decide()
         for column_format in self._formats.values():
             self.notes += column_format.notes()
-        self.notes += [*self._headers.notes(), *warnings.values()]
+        self.notes += [*self._padded_part_notes(), *self._headers.notes(), *warnings.values()]
         if rejected:
             rows = "1 row will be rejected, in" if rejected == 1 else f"{rejected:,} rows will be rejected, such as"
             self.notes.append(f"{rows} {first_reject}")
         self.notes += doubtful_rows.notes()
         if not self.rows:
             self.notes.append("the file has a header, but no rows")
+
+    def _padded_part_notes(self) -> list[str]:
+        """Warn of duplicates: the job takes 250.00 for a stored 250 only if that is the whole key."""
+        return [
+            f"the format of the key part {self.table.header[position]!r} adds decimal zeros; "
+            "an entity that is stored without them will not be updated, but created again"
+            for position, column_format in self._formats.items()
+            if column_format.is_padded and position in self.layout.keys and len(self.layout.keys) > 1
+        ]
 
     def _require_known_types(self, batch: Batch) -> None:
         for position, attribute in self.layout.attributes.items():

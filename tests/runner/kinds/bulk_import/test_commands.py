@@ -333,3 +333,8 @@ def test_command_takes_either_a_key_or_its_parts(conn, command, dsn, tmp_path):
     assert "--key is missing" in incli.run(dsn, *arguments)[2]
     assert incli.run(dsn, *arguments, "--key-part", "name", "--key-part", "code")[0] == 0
     assert value(conn, "select array_agg(entity_key) from mdm.aa_import_row") == ["A|1"]
+
+
+def test_footer_gets_a_note_when_only_keys_are_imported(command):
+    _, _, err = command("code,remark\na,x\nb,y\nPrinted today,\n", "--ignore-unknown", "--merge")
+    assert "line 4 ('Printed today') has only a key" in err

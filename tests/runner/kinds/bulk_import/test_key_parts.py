@@ -21,6 +21,10 @@ def tenant(conn):
     return register_cities(conn)
 
 
+def notes(conn, file, key):
+    return import_file(conn, file, tenant="Acme", entity_type="city", key=key).notes
+
+
 def test_different_parts_never_give_the_same_key():
     texts = ["".join(letters) for size in (1, 2, 3) for letters in product("a|\\", repeat=size)]
     for parts in product([*texts, "a\\\nb"], repeat=2):
@@ -70,6 +74,23 @@ def test_merged_cell_may_share_a_part_but_not_the_whole_key(conn, tenant):
     book.save(file)
     assert "merged with the one above" in imported(conn, file, key=KEY)[2]
     assert stored(conn, "name") == {"00049|1": '"A"', "00049|2": '"B"'}
+
+
+@pytest.mark.parametrize("parts", ["de,Total", "Total,all"])
+def test_total_in_any_part_gets_a_note(conn, tenant, parts):
+    file = io.BytesIO(f"land,code,name\nde,1,A\n{parts},B\n".encode())
+    assert "if it is a sum, remove it" in notes(conn, file, KEY)[0]
+
+
+def test_part_that_a_format_pads_warns_of_duplicates(conn, tenant):
+    imported(conn, b"land,code,name\nde,250,Old\n", key=KEY)
+    book = load_workbook(io.BytesIO(workbook(one=[[*KEY, "name"], ["de", 250, "New"]])))
+    book["one"]["B2"].number_format = "0.00"
+    file = io.BytesIO()
+    book.save(file)
+    imported(conn, file, key=KEY, unformatted=["code"])
+    assert stored(conn, "name") == {"de|250": '"New"'}
+    assert "created again" in notes(conn, file, KEY)[1]
 
 
 @pytest.mark.parametrize(
