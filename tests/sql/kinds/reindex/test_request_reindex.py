@@ -107,6 +107,23 @@ def test_pass_neither_waits_for_an_open_request_nor_falls_behind_it(conn, connec
     assert [each["id"] for each in claim(conn, limit=5)] == [first]
 
 
+def test_request_that_commits_after_the_pass_gave_way_takes_over_its_work(conn, connect, tenant, thing):
+    add_entities(conn, tenant, thing, [{"name": "a"}, {"name": "b"}])
+    make_stale(conn)
+    first = request(conn, tenant, "thing")
+    running = claim_one(conn)
+    chunk(conn, running, 1)
+    with (steward := connect(role="mdm_producer")).transaction():
+        successor = request(steward, tenant, "thing")
+        call(conn, "yield_job", job_id=first, lease_no=running["lease_no"])
+    [running] = claim(conn, limit=5)
+    assert chunk(conn, running)["rows_changed"] == 1
+    finish(conn, running)
+    assert claim(conn) == []
+    assert job(conn, first)["last_error"] == f"superseded by {successor}"
+    assert stale(conn) == 0
+
+
 def test_killed_pass_delays_its_successor_until_it_is_recovered(conn, tenant, thing):
     first = request(conn, tenant, "thing")
     claim_one(conn)
