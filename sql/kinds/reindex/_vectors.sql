@@ -26,8 +26,8 @@ immutable
 parallel safe
 return (
   select case
-    -- The size spares most entities the conversion to text.
-    when pg_column_size(s.searchable) <= 10000 or length(s.searchable::text) <= 100000
+    -- The size spares most entities the conversion to text. A number of 16 bytes can become a word of 2 kB.
+    when pg_column_size(s.searchable) <= 5000 or length(s.searchable::text) <= 100000
     then jsonb_to_tsvector('pg_catalog.simple', s.searchable, '["string", "numeric"]')
     else mdm._truncated_search_vector(s.searchable)
   end
