@@ -35,14 +35,14 @@ def test_upgrade_changes_only_our_own_default_for_ids_and_rewrites_no_row(fresh_
         assert entity.version == version
 
 
-def test_migrate_names_the_triggers_that_a_reindex_would_fire(fresh_dsn, connect, caplog):
+def test_migrate_names_the_triggers_that_a_reindex_would_fire(fresh_dsn, connect, lines):
     conn = connect(dsn=fresh_dsn)
     conn.execute(NOOP)
     for name, event in TRIGGERS.items():
         conn.execute(f"create trigger {name} {event} execute function public.noop()")
     conn.execute("alter table mdm.ddm_entity disable trigger disabled")
     schema.migrate(fresh_dsn)
-    assert re.findall(r"(\w+) on mdm\.ddm_entity", caplog.text) == ["any_update", "lists_vector", "per_statement"]
+    assert re.findall(r"(\w+) on mdm\.ddm_entity", lines.text) == ["any_update", "lists_vector", "per_statement"]
 
 
 def test_triggers_of_a_partitioned_table_are_named_once(conn):

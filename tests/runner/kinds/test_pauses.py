@@ -13,12 +13,12 @@ from runnerkit import drain
 
 
 @pytest.mark.parametrize("kind", ["reindex", "bulk_import"])
-def test_job_stops_quietly_and_resumes_at_its_position(dsn, conn, tenant, kind, caplog):
+def test_job_stops_quietly_and_resumes_at_its_position(dsn, conn, tenant, kind, lines):
     job_id, _ = long_job(conn, tenant, kind)
     with pause_in_next_chunk(conn, kind):
         totals = drain(dsn, {kind: HANDLERS[kind]})
     assert (totals.released, totals.failed, totals.lost) == (1, 0, 0)
-    assert {each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING} <= {"paused_jobs_left"}
+    assert {each.getMessage() for each in lines.records if each.levelno >= logging.WARNING} <= {"paused_jobs_left"}
     assert 0 < rows_written(conn) < ROWS
     assert job(conn, job_id)["last_error"] == "released: gave way to other jobs"
     assert job(conn, job_id)["attempts"] == 0

@@ -15,36 +15,36 @@ def kind(conn):
 
 
 @pytest.mark.parametrize("mode", [Mode.DRAIN, Mode.DRAIN_ALL])
-def test_drain_names_only_the_paused_jobs_that_it_serves(dsn, conn, tenant, caplog, mode):
+def test_drain_names_only_the_paused_jobs_that_it_serves(dsn, conn, tenant, lines, mode):
     job_id = enqueue(conn, "mine", tenant_id=tenant)
     enqueue(conn, "mine", tenant_id=make_tenant(conn))
     enqueue(conn, make_kind(conn, "other"), tenant_id=tenant)
     for name in ("mine", "other"):
         call(conn, "pause_kind", job_kind=name)
     drain(dsn, HANDLERS, mode=mode, tenant_ids=(tenant,))
-    [line] = said(caplog, "paused_jobs_left")
+    [line] = said(lines, "paused_jobs_left")
     assert line["job_ids"] == str(job_id)
     assert "jobrunner resume mine" in line["remedy"]
 
 
-def test_long_list_says_that_it_is_cut(dsn, conn, caplog):
+def test_long_list_says_that_it_is_cut(dsn, conn, lines):
     job_ids = [enqueue(conn, "mine") for _ in range(21)]
     call(conn, "pause_kind", job_kind="mine")
     drain(dsn, HANDLERS)
-    [line] = said(caplog, "paused_jobs_left")
+    [line] = said(lines, "paused_jobs_left")
     assert line["job_ids"] == ",".join(map(str, job_ids[:20])) + " and more"
 
 
-def test_runner_whose_sessions_are_unknown_is_named_once_it_has_vanished(dsn, conn, caplog):
+def test_runner_whose_sessions_are_unknown_is_named_once_it_has_vanished(dsn, conn, lines):
     job_id = enqueue(conn, "mine")
     call(conn, "announce_runner", runner_id="pooled", kinds=["mine"])
     claim_one(conn, "mine", worker_id="pooled")
     drain(dsn, HANDLERS)
-    assert said(caplog, "held_jobs_left") == []
+    assert said(lines, "held_jobs_left") == []
     conn.execute("update mdm.aa_job_runner set seen_at = seen_at - interval '2 min'")
     conn.execute("update mdm.aa_job set claimed_at = claimed_at - interval '2 min' where id = %s", [job_id])
     drain(dsn, HANDLERS)
-    assert [line["held_by"] for line in said(caplog, "held_jobs_left")] == ["pooled"]
+    assert [line["held_by"] for line in said(lines, "held_jobs_left")] == ["pooled"]
 
 
 @pytest.mark.slow
