@@ -7,6 +7,8 @@ returns text
 language sql
 stable
 parallel safe
+set enable_seqscan = off
+set jit = off
 as $$
   select coalesce(
     'the import job was cancelled: ' || substring(j.last_error from '^(?:stopped|expired): (.+)'),

@@ -201,6 +201,11 @@ def windows(conn: Connection) -> Iterator[Step]:
     yield "v_job_stale", {RUNNING, PKEY}, lambda by: rows(by, "select * from mdm.v_job_stale")
     for what in ("emails", "imports", "scans"):
         yield f"settle_{what}", {DEAD}, lambda by, what=what: call(by, f"settle_{what}")
+    upload = """jsonb_populate_record(null::mdm.aa_import,
+        jsonb_build_object('status', 'running', 'id', gen_random_uuid(), 'tenant_id', gen_random_uuid()))"""
+    yield "_find_abandonment", {DEAD}, lambda by: rows(by, f"select mdm._find_abandonment({upload}, now())")
+    describe = f"select mdm._describe_abandonment({upload}, %s)"
+    yield "_describe_abandonment", {PKEY}, lambda by: rows(by, describe, dead["id"])
     yield "replay_jobs, dry run", {DEAD, KEY}, lambda by: call(by, "replay_jobs", filter={"all": True})
     yield "watch_invariants", {DONE, DEAD, PKEY, LOCK_KEY}, lambda by: call(by, "watch_invariants")
     yield "discard_jobs", {DEAD, PKEY}, lambda by: call(by, "discard_jobs", filter={"all": True}, dry_run=False)
