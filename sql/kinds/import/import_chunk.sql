@@ -17,7 +17,7 @@ set jit = off
 set plan_cache_mode = force_generic_plan
 -- Each word over 2 kB that is left out of a search vector would send a notice.
 set client_min_messages = warning
--- Whoever fills the pending list of a GIN index merges it into the index, and a chunk holds its rows meanwhile.
+-- The session that fills the pending list of a GIN index must merge it, and a chunk holds its rows meanwhile.
 set gin_pending_list_limit = '64kB'
 as $$
 declare

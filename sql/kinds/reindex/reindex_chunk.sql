@@ -11,7 +11,7 @@ set enable_seqscan = off
 set jit = off
 -- Each word longer than 2 kB is skipped with a notice.
 set client_min_messages = warning
--- Whoever fills the pending list of a GIN index merges it into the index, and a chunk holds its rows meanwhile.
+-- The session that fills the pending list of a GIN index must merge it, and a chunk holds its rows meanwhile.
 set gin_pending_list_limit = '64kB'
 as $$
 declare
