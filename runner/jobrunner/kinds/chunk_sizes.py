@@ -5,7 +5,7 @@ Starting over would be slow for cheap rows, and for expensive rows it would keep
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from jobrunner.errors import Snooze
@@ -34,6 +34,7 @@ class ChunkSize:
     peak_rows: int = 0
     peak_seconds: float = 0.0
     repeats: int = 0  # of the present size
+    is_resumed: bool = False  # the size is from an earlier run, which gave way after a chunk
 
     def adjust(self, seconds: float) -> None:
         """Choose the next size, after a chunk of the present size took `seconds`."""
@@ -67,11 +68,6 @@ class ChunkSize:
 _size_by_job: Final[dict[int, ChunkSize]] = {}
 
 
-def is_resuming(job: Job) -> bool:
-    """Return whether a job has given way in this process after a chunk. Ask before `first_size`."""
-    return job.id in _size_by_job
-
-
 def first_size(job: Job, rows: int, target_seconds: float) -> ChunkSize:
     """Return the size with which the job gave way, or else a new one."""
     return _size_by_job.pop(job.id, ChunkSize(rows, target_seconds))
@@ -84,5 +80,5 @@ def give_way(job: Job, ctx: Context, size: ChunkSize) -> None:
     except Snooze:
         if len(_size_by_job) >= MAX_REMEMBERED:
             _size_by_job.clear()
-        _size_by_job[job.id] = size
+        _size_by_job[job.id] = replace(size, is_resumed=True)
         raise

@@ -10,11 +10,12 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
+from jobrunner.errors import PermanentError, Snooze
 from jobrunner.job import Context, Job
 from jobrunner.kinds.bulk_import.db import ImportChunk, fail_import, import_blocker, import_chunk
-from jobrunner.kinds.chunk_sizes import first_size, give_way, is_resuming
+from jobrunner.kinds.chunk_sizes import first_size, give_way
 from jobrunner.kinds.db import raise_if_released
+from jobrunner.kinds.errors import message_of, no_retry_for_bad_input
 
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5
@@ -40,16 +41,17 @@ def bulk_import(job: Job, ctx: Context) -> None:
     """
     has_import = False
     try:
-        _wait_for_turn(job, ctx)
-        has_import = True
-        _import(job, ctx)
+        with no_retry_for_bad_input():
+            _wait_for_turn(job, ctx)
+            has_import = True
+            _import(job, ctx)
+    except PermanentError as error:
+        if has_import:
+            _give_up(job, ctx, str(error))
+        raise
     except psycopg.Error as error:
-        if error.sqlstate == BAD_ARGUMENT:
-            if has_import:
-                _give_up(job, ctx, f"{_first_line(error)}. {error.diag.message_hint}")
-            raise PermanentError(_first_line(error)) from error
         if job.attempts >= job.max_attempts:
-            _give_up(job, ctx, _first_line(error))
+            _give_up(job, ctx, message_of(error))
         raise
 
 
@@ -62,8 +64,8 @@ def _wait_for_turn(job: Job, ctx: Context) -> None:
 
 def _import(job: Job, ctx: Context) -> None:
     """Import chunk after chunk. Smaller chunks isolate a row that the database refuses, until it is alone."""
-    has_started = is_resuming(job)
     size = first_size(job, FIRST_ROWS, CHUNK_SECONDS)
+    has_started = size.is_resumed
     ctx.give_way()  # the first call only tells the runner, which can then ask during the first chunk
     while True:
         ctx.raise_if_cancelled()
@@ -108,7 +110,7 @@ def _chunk(job: Job, ctx: Context, rows: int, reject: str | None = None) -> Impo
             return done
     except psycopg.Error as error:
         if error.sqlstate is not None and error.sqlstate[:2] not in NOT_OF_A_ROW:
-            raise BadRow(_first_line(error)) from error
+            raise BadRow(message_of(error)) from error
         raise
 
 
@@ -116,8 +118,3 @@ def _give_up(job: Job, ctx: Context, reason: str) -> None:
     """Mark the upload as failed: there will be no further attempt."""
     with ctx.chunk() as chunk:
         fail_import(chunk.connection, job, reason)
-
-
-def _first_line(error: psycopg.Error) -> str:
-    """Return the database's message without its context."""
-    return error.diag.message_primary or str(error).partition("\n")[0]

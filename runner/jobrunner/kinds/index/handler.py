@@ -6,9 +6,10 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.errors import BAD_ARGUMENT, WRONG_STATE, PermanentError, RetryLater, Snooze
+from jobrunner.errors import WRONG_STATE, PermanentError, RetryLater, Snooze
 from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.environ import read_settings
+from jobrunner.kinds.errors import message_with_hint, no_retry_for_bad_input
 from jobrunner.kinds.index.db import IndexStep, blocking_pids, fail_index, sync_index, wants_index
 from jobrunner.kinds.index.ddl import DSN, GRANT, Ddl, DdlSettings, check_ddl, ddl_session
 
@@ -58,7 +59,7 @@ def sync(job: Job, ctx: Context, ddl: Ddl) -> None:
 def _next_steps(job: Job, ctx: Context, ddl: Ddl) -> list[IndexStep]:
     """Return the next statements; if there are none, finish the job in the same transaction."""
     try:
-        with ctx.chunk() as chunk:
+        with no_retry_for_bad_input(), ctx.chunk() as chunk:
             steps = sync_index(chunk.connection, job)
             if not steps:
                 ddl.unlock()  # the commit frees the lock key, and the next job must find the table free
@@ -67,12 +68,11 @@ def _next_steps(job: Job, ctx: Context, ddl: Ddl) -> list[IndexStep]:
     except psycopg.errors.LockNotAvailable as error:
         raise Snooze(ROW_HELD_SECONDS, ROW_HELD) from error
     except psycopg.Error as error:
-        if error.sqlstate not in (BAD_ARGUMENT, WRONG_STATE):
+        if error.sqlstate != WRONG_STATE:
             raise
-        text = str(error).splitlines()[0]
-        if error.sqlstate == WRONG_STATE:  # somebody made another index of this name: the steward has to know
-            with ctx.chunk() as chunk:
-                fail_index(chunk.connection, job, text)
+        text = message_with_hint(error)  # somebody made another index of this name: the steward has to know
+        with ctx.chunk() as chunk:
+            fail_index(chunk.connection, job, text)
         raise PermanentError(text) from error
 
 

@@ -5,12 +5,11 @@ from __future__ import annotations
 from time import monotonic, sleep
 from typing import Final
 
-import psycopg
-
-from jobrunner.errors import BAD_ARGUMENT, PermanentError, Snooze
+from jobrunner.errors import Snooze
 from jobrunner.job import Context, Job
 from jobrunner.kinds.chunk_sizes import first_size, give_way
 from jobrunner.kinds.db import raise_if_released
+from jobrunner.kinds.errors import no_retry_for_bad_input
 from jobrunner.kinds.reindex.db import ReindexChunk, reindex_chunk
 
 # A chunk locks its rows until its commit, so this is how long a writer may wait.
@@ -58,15 +57,10 @@ def wait(stuck_seconds: float, blocked_by: str) -> None:
 
 def _chunk(job: Job, ctx: Context, rows: int) -> ReindexChunk:
     """Run one chunk; the last one finishes the job."""
-    try:
-        with ctx.chunk() as chunk:
-            done = reindex_chunk(chunk.connection, job, rows)
-            if done.is_last:
-                chunk.finish()
-            elif not done.rows_rebuilt:
-                raise_if_released(chunk.connection, job)
-            return done
-    except psycopg.Error as error:
-        if error.sqlstate == BAD_ARGUMENT:
-            raise PermanentError(str(error).splitlines()[0]) from error
-        raise
+    with no_retry_for_bad_input(), ctx.chunk() as chunk:
+        done = reindex_chunk(chunk.connection, job, rows)
+        if done.is_last:
+            chunk.finish()
+        elif not done.rows_rebuilt:
+            raise_if_released(chunk.connection, job)
+        return done

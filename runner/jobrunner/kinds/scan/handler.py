@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import BinaryIO, Final
 
-import psycopg
-
-from jobrunner.errors import BAD_ARGUMENT, PermanentError, UsageError
+from jobrunner.errors import PermanentError, UsageError
 from jobrunner.job import Context, Job, Traits, needs, set_traits
 from jobrunner.kinds.environ import optional, read_settings
+from jobrunner.kinds.errors import no_retry_for_bad_input
 from jobrunner.kinds.scan.clamd import CLAMD, Clamd, ClamdSettings
 from jobrunner.kinds.scan.db import Attachment, attachment_to_scan, fail_scan, record_scan
 from jobrunner.kinds.scan.scanner import Scanner, ScannerUnavailable, ScanRefused
@@ -69,13 +68,8 @@ def scan(job: Job, ctx: Context, scanner: Scanner, storage: Storage) -> None:
 
 def _attachment(job: Job, ctx: Context) -> Attachment | None:
     """Look up the attachment."""
-    try:
-        with ctx.chunk() as chunk:
-            return attachment_to_scan(chunk.connection, job)
-    except psycopg.Error as error:
-        if error.sqlstate == BAD_ARGUMENT:
-            raise PermanentError(str(error).splitlines()[0]) from error
-        raise
+    with no_retry_for_bad_input(), ctx.chunk() as chunk:
+        return attachment_to_scan(chunk.connection, job)
 
 
 def _whole(content: BinaryIO, size_bytes: int, ctx: Context) -> Iterator[bytes]:

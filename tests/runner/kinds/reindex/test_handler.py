@@ -114,7 +114,7 @@ def test_reindex_rebuilds_in_chunks_and_the_last_one_finishes(
 
 def test_reindex_raises_permanent_error_for_a_bad_payload(conn: Connection, worker: Connection, tenant: UUID) -> None:
     running = enqueued(conn, tenant, {"entity_type": "nothing"})
-    with pytest.raises(PermanentError, match="entity type nothing does not exist"):
+    with pytest.raises(PermanentError, match=r"entity type nothing does not exist\. Register it in"):
         reindex(running, LentContext(worker, running))
     assert status(conn, running.id) == "running"
     assert progress(conn, running.id) is None
