@@ -99,7 +99,7 @@ as $$
 $$;
 
 -- Starts a pass: matches attribute names, keys and references. Returns the number of rejected rows. Errors: MJ005 a
--- value of an unknown data type.
+-- value of an unknown data type, or one that an older file reader has misread.
 -- This is the work that needs the whole import. It runs once, before the first chunk.
 create or replace function mdm._start_import(p_import mdm.aa_import)
 returns int
@@ -121,6 +121,7 @@ begin
 
   perform mdm._match_attributes(p_import);
   perform mdm._require_known_types(p_import);
+  perform mdm._require_current_reader(p_import);
   select k.o_repeated, k.o_last into v_keys from mdm._spell_keys(p_import) k;
 
   -- From here on, mdm._match_spellings knows this import's keys too.

@@ -1,4 +1,4 @@
--- Raises MJ005 if a pending row has a value of a data type that we or its file reader do not know.
+-- Raises MJ005 if a pending row has a value of a data type that imports do not know.
 -- The import could only reject or misread that whole column. A column of blanks does no harm.
 create or replace function mdm._require_known_types(p_import mdm.aa_import)
 returns void
@@ -16,41 +16,10 @@ declare
           and r.status = 'pending'
           and mdm._clean_text(r.attributes ->> a.attribute_key) <> ''
         offset 0) end);
-  v_misread text;
 begin
   if v_unknown is not null then
     perform mdm._refuse('MJ005', format('imports do not know the data type of %s', left(v_unknown, 1000)), null,
       'Leave these attributes out, or give them a known data_type. Nothing was stored.');
-  end if;
-
-  -- Before 0.11.0, the file reader put the numbers of lists and objects in quotes; now it stages JSON as text. And if
-  -- the schema was as old, it took integer and decimal for text, without asking what 1.234 means.
-  select min(c.entry ->> 1)
-  into v_misread
-  from mdm.aa_import_state s
-  cross join lateral jsonb_path_query(s.source, 'strict $.columns[*]', '{}', true) c (entry)
-  where s.import_id = p_import.id
-    and case
-      when c.entry ->> 2 in ('integer', 'decimal') then exists (
-        select
-        from mdm.aa_import_row r
-        where r.import_id = p_import.id
-          and r.status = 'pending'
-          and r.attributes ->> (c.entry ->> 1) <> ''
-        offset 0)
-      when mdm._conversion_of(c.entry ->> 2) = 'json' then exists (
-        select
-        from mdm.aa_import_row r
-        where r.import_id = p_import.id
-          and r.status = 'pending'
-          and r.entity_id is null
-          and jsonb_typeof(r.attributes -> (c.entry ->> 1)) in ('array', 'object')
-          and not mdm._is_error_cell(r.attributes -> (c.entry ->> 1))
-        offset 0)
-    end;
-  if v_misread is not null then
-    perform mdm._refuse('MJ005', format('the file was read by a release that misreads the values in %s', v_misread),
-      null, 'Upgrade mdm-jobs where the file is uploaded, and import it again. Nothing was stored.');
   end if;
 end
 $$;

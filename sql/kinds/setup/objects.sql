@@ -129,6 +129,7 @@ set mdm.objects_of_kinds = '
   routine _reindex_type 1 jsonb;
   routine _reject_import_row 3 aa_import int4 text;
   routine _reject_repeats 3 aa_import _int4 _int4;
+  routine _require_current_reader 1 aa_import;
   routine _require_import_access 0;
   routine _require_known_types 1 aa_import;
   routine _respell 2 jsonb jsonb;

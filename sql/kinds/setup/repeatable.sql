@@ -31,10 +31,12 @@
 \ir ../import/_booleans.sql
 \ir ../import/_values.sql
 \ir ../import/_require_known_types.sql
+\ir ../import/_require_current_reader.sql
 \ir ../import/_order.sql
 \ir ../import/_entities.sql
 \ir ../import/_spellings.sql
 \ir ../import/_keys.sql
+\ir ../import/_validation.sql
 \ir ../import/_chunks.sql
 \ir ../import/_reject_repeats.sql
 \ir ../import/import_progress.sql
