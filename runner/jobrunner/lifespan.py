@@ -56,7 +56,10 @@ class HookEnded(JobrunnerError):
 
 
 class Hook:
-    """Runs a hook's function for as long as it has users. Its errors name it, and have the original as their cause."""
+    """Keeps a hook's function open while it has users: the callers of `open` that have not yet called `close`.
+
+    Errors name the hook, and have the original error as their cause.
+    """
 
     def __init__(self, function: Callable[[], Any]) -> None:
         generator = inspect.unwrap(function)
@@ -91,14 +94,14 @@ class Hook:
             self._task.ended_early.add_done_callback(lambda _: notify())
 
     def open(self, get_loop: GetLoop) -> None:
-        """Add a user, and wait until the hook has reached its `yield`. An async hook starts on the given loop."""
+        """Start the hook unless it is open, and wait for its `yield`. An async hook starts on the given loop."""
         with self._naming_errors("open"):
             opened = self._join(get_loop)
             with self._leaving_on_error():
                 self._wait(opened)
 
     def close(self) -> None:
-        """Remove a user, and wait for the hook to close if that was the last. Raises HookEnded if it `has_ended`."""
+        """Undo one `open`. After the last, wait for the hook to close. Raises HookEnded if the hook `has_ended`."""
         with self._naming_errors("close"):
             self._wait(self._leave())
 

@@ -146,9 +146,10 @@ class _Handler(logging.StreamHandler[TextIO]):
 
 
 class _Forwarder(logging.Handler):
-    """Prepares records for the application's handlers: those that follow it on our logger, and those of the root.
+    """Adds a record's fields to its message, and passes the record to the root logger's handlers.
 
-    It skips the root's handlers on stderr, where each line would appear twice.
+    Later handlers of our own logger get that message too. Root handlers that write to stderr are skipped, because each
+    line would appear twice there.
     """
 
     def handle(self, record: logging.LogRecord) -> bool:

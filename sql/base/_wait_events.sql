@@ -132,8 +132,9 @@ as $$
   select p_job.status::text = 'done' and p_job.idempotency_key is not null and p_job.last_error is not null;
 $$;
 
--- Returns the latest job in the workflow of a joinable job. If a newer job has superseded that job, returns the latest
--- job in the newer job's workflow instead.
+-- Returns the job that now does the work of p_job_id: its last successor, or else the job itself. If a newer job with
+-- the same idempotency key has superseded p_job_id, starts from the newer job instead. Returns no row for a job that no
+-- new wait can join (see _joinable_job).
 -- Inlined.
 create or replace function mdm._latest_job_for(p_job_id bigint)
 returns table (id bigint, is_superseded boolean)

@@ -102,10 +102,10 @@ $$;
 
 -- Searches backwards in time from p_before for a job that a floor hides, and deletes all floors if it finds one.
 -- Returns the time from which the next survey continues the search, or NULL when the search is over.
--- Searches one period after another, for about 10 ms. Dead entries are dense from around p_held_since on, when the old
--- snapshot was first seen, so the periods there are two seconds long. Before that time they grow with the distance from
--- it, and 30 days before it one last period covers the rest. Without an old snapshot, a single period covers
--- everything.
+-- Searches one period after another, for about 10 ms. p_held_since is when the old snapshot was first seen. Vacuum has
+-- removed no index entries since about then, so later periods are slow to scan, and are only two seconds long. Earlier
+-- periods grow with their distance from p_held_since, and one last period covers everything over 30 days before it.
+-- Without an old snapshot, a single period covers everything.
 create or replace function mdm._recheck_floors(p_before timestamptz, p_held_since timestamptz)
 returns timestamptz
 language plpgsql

@@ -1,5 +1,5 @@
 -- Cancels the expired jobs that no claim reaches: parked ones, and those of a paused, full or unserved kind. Also
--- retries the reactions that were refused.
+-- tries again to enqueue the on_death jobs whose enqueue has failed.
 create or replace function mdm.expire_jobs(p_limit int default 500)
 returns table (jobs int, has_more boolean)
 language plpgsql

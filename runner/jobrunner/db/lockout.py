@@ -25,7 +25,7 @@ REFUSED_PASSWORD: Final = (
     "the database has refused the password for two minutes: {}: "
     "restart with the current password, or use --dsn-from for one that changes"
 )
-DROPPED_ROLE: Final = (
+DROPPED_ROLE_LOCKOUT: Final = (
     "logins have been refused for two minutes, because the runner's role has been dropped: "
     "restart with a login that exists, or use --dsn-from for one that changes"
 )
@@ -80,7 +80,7 @@ class LoginRecord:
         """Note a failed attempt, with its password if that is fixed."""
         self.is_refused = is_login_refused(error)
         if self.is_refused and is_user_fixed and monotonic() - self._without_role_since >= LOCKOUT_SECONDS:
-            self.lockout = LockoutError(DROPPED_ROLE)
+            self.lockout = LockoutError(DROPPED_ROLE_LOCKOUT)
             return
         if fixed_password is None or not is_password_refused(error):
             self.lockout = None

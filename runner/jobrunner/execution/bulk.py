@@ -148,7 +148,10 @@ class BulkCall:
             self._secrets = SharedSecrets(keys, documents)
 
     def with_secrets(self, outcome: Outcome) -> Outcome:
-        """Prepare the outcome of a job for storing. Even an error of its own may quote a request for all jobs."""
+        """Add the secrets of all jobs in the call to one job's outcome, so that they are redacted from its error.
+
+        That error may quote a request that the handler made for all the jobs.
+        """
         return outcome if self._secrets is None else replace(outcome, secrets=self._secrets)
 
     def returned(self, items: Sequence[object], results: object) -> None:

@@ -142,7 +142,7 @@ def test_cleanup_stays_until_no_application_declares_it(deploy, conn):
 
 
 @pytest.mark.parametrize("namespace", [None, "ours"])
-def test_renamed_application_is_not_another_one(deploy, conn, namespace):
+def test_renaming_an_application_causes_no_warning_of_a_second_application(deploy, conn, namespace):
     deploy("shop", namespace, tasks=["report"], cleans_up=True)
     assert not reported(deploy("store", namespace, tasks=["report", "new"]))
     assert not reported(deploy("shop", namespace, tasks=["report"], cleans_up=True, mode="start"))

@@ -285,11 +285,11 @@ def test_job_that_commits_a_chunk_before_every_refusal_stops_nobody(conn):
     assert own_delay(conn, bad) < 3
 
 
-@pytest.mark.parametrize("is_over", [False, True])
-def test_ending_the_cool_down_ends_the_delay(conn, connect, is_over):
+@pytest.mark.parametrize("cool_downs_passed", [0, 1])
+def test_ending_the_cool_down_ends_the_delay(conn, connect, cool_downs_passed):
     share_limit(conn, "provider", *KINDS)
     job_id = refuse_twice(conn)
-    wait(conn, int(is_over))
+    wait(conn, cool_downs=cool_downs_passed)
     assert claim(conn, "sync") == []
     call(connect(role="mdm_admin"), "end_cool_down", name="push")
     assert ids(claim(conn, "sync")) == [job_id]

@@ -21,7 +21,7 @@ class Lifecycle(Protocol):
 
     @property
     def is_observed(self) -> bool:
-        """Whether anybody listens. Only then does a supervisor import the handlers."""
+        """Whether the application has a receiver for these events. Only then does a supervisor import the handlers."""
 
     def lead(self, database: Target, concurrency: int, queues: Sequence[str]) -> None:
         """Prepare a supervisor for the other calls."""
