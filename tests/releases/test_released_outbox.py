@@ -11,7 +11,7 @@ from runnerkit import Command, eventually
 
 
 # The handler has had three forms, and the last is that of all later releases.
-@pytest.mark.parametrize("commit", [*(pytest.param(c, marks=pytest.mark.release) for c in RELEASED[1:3]), RELEASED[-1]])
+@pytest.mark.parametrize("commit", [*(pytest.param(c, marks=pytest.mark.release) for c in RELEASED[1:4]), RELEASED[-1]])
 def test_released_runner_gets_through_events_that_nobody_subscribes_to(dsn, conn, tenant, released, commit):
     with hooks() as consumer:
         make_endpoint(conn, tenant, consumer.url(), "wanted")

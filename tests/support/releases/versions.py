@@ -21,6 +21,7 @@ from servers.cluster import ROOT, missing
 RELEASED = (
     "eaaf3d2",
     "3e81e3e",
+    "6ca4b557",
     "a14d0eb",
     "50ead8cd",
     "e3536eee",
