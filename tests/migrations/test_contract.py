@@ -78,6 +78,7 @@ def test_contract_has_the_columns_that_an_update_sets_to_null(contract):
     assert {f"{table}.{name}" for table, names in cleared.items() for name in names - nullable[table]} == set()
 
 
+@pytest.mark.quick
 def test_no_function_uses_a_column_that_the_contract_leaves_out(fresh_dsn, connect):
     conn = connect(dsn=fresh_dsn)
     if not value(conn, "select exists (select from pg_available_extensions where name = 'plpgsql_check')"):
