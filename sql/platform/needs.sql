@@ -3,7 +3,7 @@
 --   table, type  its name in schema mdm
 --   kinds        the built-in kinds that have this need. The engine's entries have none
 --   columns      "name type" of each column that we read or write. With "= default", the column holds only what we
---                store there, so a table that lacks it can safely get it
+--                store there, so a table that lacks it can safely get it. The type "any" accepts every type
 --   insert       the columns that our inserts fill
 --   update       the columns that we may update. An empty list means all
 --   delete       present if we delete rows

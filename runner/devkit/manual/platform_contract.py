@@ -88,7 +88,7 @@ def _table(parts: Sequence[Entry]) -> Iterator[str]:
 
 def _columns(parts: Sequence[Entry]) -> str:
     columns = _distinct(column.split(" = ")[0] for entry in parts for column in entry.listed("columns"))
-    return _code(columns).replace("|enum`", "` (or any enum)")
+    return _code(columns).replace("|enum`", "` (or any enum)").replace(" any`", "` (of any type)")
 
 
 def _privileges(parts: Sequence[Entry]) -> Iterator[str]:

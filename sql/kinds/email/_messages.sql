@@ -37,7 +37,8 @@ end
 $$;
 
 -- Returns whether an address is suppressed for this tenant or for all tenants.
--- Suppression is checked when the email is sent, not when it is enqueued.
+-- Suppression is checked when the email is sent, not when it is enqueued. A platform's list may hold capitals, but has
+-- no index on lower(address), so the address is also looked up as given.
 create or replace function mdm._email_suppressed(p_tenant_id uuid, p_address text)
 returns boolean
 language sql
@@ -47,13 +48,14 @@ as $$
   select exists (
     select
     from mdm.aa_email_suppression s
-    where s.address = lower(p_address)
+    where s.address in (lower(p_address), p_address)
       -- "is true" keeps the planner from reading all of the tenant's addresses.
       and (s.tenant_id is null or s.tenant_id = p_tenant_id) is true);
 $$;
 
 -- Records the outcome for one marked recipient.
--- A sent email is audited in the same transaction.
+-- A sent email is audited in the same transaction. A platform may hear from the provider first, and give the row a
+-- label such as delivered. What it wrote is kept.
 create or replace function mdm._record_email(
   p_job_id bigint,
   p_lease_no bigint,
@@ -76,13 +78,15 @@ begin
       'Use sent, failed (will be retried) or refused (permanent).');
   end if;
   update mdm.aa_email_log l
-  set status = case p_outcome when 'sent' then 'sent' else 'failed' end::mdm.email_status,
-    sent_at = case p_outcome when 'sent' then clock_timestamp() end,
+  set status = case when l.status <> 'sending' then l.status when p_outcome = 'sent' then 'sent' else 'failed' end,
+    sent_at = case when l.sent_at is not null then l.sent_at when p_outcome = 'sent' then clock_timestamp() end,
     refused = p_outcome = 'refused',
-    error = mdm.cut_bytes(p_error, 8192)
+    error = coalesce(mdm.cut_bytes(p_error, 8192), l.error)
   where l.job_id = p_job_id
     and l.recipient = p_recipient
-    and l.status = 'sending'
+    and (l.status not in ('sent', 'failed', 'suppressed')
+      -- A platform may use one of our labels for a bounce.
+      or (p_outcome = 'sent' and l.sent_at is null and not mdm._is_stand_in('aa_email_log')))
   returning l.* into v_log;
   if not found then
     perform mdm._refuse('MJ004', 'this recipient is not marked as sending',

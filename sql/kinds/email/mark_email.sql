@@ -17,7 +17,6 @@ as $$
 declare
   v_job mdm.aa_job := mdm._claimed_job(p_job_id, p_lease_no, '{email_send}');
   v_log mdm.aa_email_log;
-  v_log_id bigint;
 begin
   perform mdm.require_isolation();
   perform mdm.require_visible_rows('{aa_email_suppression}', p_insert => '{aa_email_log, aa_audit_log}',
@@ -31,7 +30,8 @@ begin
 
   v_log.unknown_sends := coalesce(v_log.unknown_sends, 0) + (v_log.status is not distinct from 'sending')::int;
   decision := case
-    when v_log.status = 'sent' then 'sent'
+    -- A platform may have changed the label since, for example to delivered.
+    when v_log.status = 'sent' or v_log.sent_at is not null then 'sent'
     when v_log.unknown_sends >= 2 then 'unknown'
     when mdm._email_suppressed(v_job.tenant_id, p_recipient) then 'suppressed'
     -- A replay starts again at attempt 1, and asks the provider once more.
@@ -46,23 +46,25 @@ begin
     return;
   end if;
 
+  -- sent_at is named, because a platform's default for it would make the email count as sent.
   insert into mdm.aa_email_log as l (
-    tenant_id, job_id, recipient, subject, status, provider, provider_message_id, error, refused, unknown_sends)
+    tenant_id, job_id, recipient, subject, status, provider, provider_message_id, error, refused, unknown_sends,
+    sent_at)
   values (v_job.tenant_id, p_job_id, p_recipient, p_subject,
     case decision when 'send' then 'sending' when 'suppressed' then 'suppressed' else 'failed' end::mdm.email_status,
     p_provider, message_id,
     case decision when 'unknown'
       then 'the provider''s reply was lost twice: it may have been sent, and is not sent again' end,
-    decision = 'unknown', v_log.unknown_sends)
+    decision = 'unknown', v_log.unknown_sends, null)
   on conflict (job_id, recipient) where job_id is not null do update
   set status = excluded.status,
     error = excluded.error,
     refused = excluded.refused,
     unknown_sends = excluded.unknown_sends
-  returning l.id into v_log_id;
+  returning l.id into v_log.id;
   -- A retry or replay finds the recipient suppressed already.
   if decision = 'suppressed' and v_log.status is distinct from 'suppressed' then
-    perform mdm._audit_job('email_suppressed', p_job_id, v_job.tenant_id, jsonb_build_object('email_log_id', v_log_id));
+    perform mdm._audit_job('email_suppressed', p_job_id, v_job.tenant_id, jsonb_build_object('email_log_id', v_log.id));
   end if;
   return next;
 end

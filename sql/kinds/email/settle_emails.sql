@@ -14,7 +14,7 @@ as $$
 declare
   v_job_ids bigint[] := p_job_ids;
   v_min_result int := 0;
-  v_ids bigint[];
+  v_ids text[];  -- a platform's key may have any type, so rows are found by their job
   v_count int;
 begin
   perform mdm.require_isolation();
@@ -22,22 +22,28 @@ begin
   if p_job_ids is null then
     select d.o_ids, d.o_min_result into v_job_ids, v_min_result from mdm._take_dead_jobs('email_send') d;
   end if;
-  v_ids := array(
-    select l.id
-    from mdm.aa_email_log l
-    where l.job_id = any (v_job_ids)
-      and (l.status = 'sending') is true
-      -- Only the jobs that this login can see.
-      and exists (select from mdm.aa_job j where j.id = l.job_id offset 0));
+  select array_agg(l.job_id), array_agg(l.id::text)
+  into v_job_ids, v_ids
+  from mdm.aa_email_log l
+  where l.job_id = any (v_job_ids)
+    and (l.status = 'sending') is true
+    -- Only the jobs that this login can see.
+    and exists (select from mdm.aa_job j where j.id = l.job_id offset 0);
   if p_job_ids is null then
-    v_ids := array(select l.id from mdm.aa_email_log l where l.id = any (v_ids) for no key update skip locked);
+    v_ids := array(
+      select l.id::text
+      from mdm.aa_email_log l
+      where l.job_id = any (v_job_ids)
+        and l.id::text = any (v_ids)
+      for no key update skip locked);
   end if;
   update mdm.aa_email_log l
   set status = 'failed',
     unknown_sends = l.unknown_sends + 1,
     error = 'the provider''s answer was lost: it may have been sent'
-  where l.id = any (v_ids)
-    and l.status = 'sending'
+  where l.job_id = any (v_job_ids)
+    and l.id::text = any (v_ids)
+    and (l.status = 'sending') is true
     -- Skip a job that has been replayed and has marked the row again. The row is locked, so that attempt is visible
     -- here.
     and not exists (

@@ -4,11 +4,11 @@ do $$
 begin
   perform set_config('mdm.contract', (current_setting('mdm.contract')::jsonb || '[
     {"table": "aa_email_log", "kinds": ["email_send"],
-      "columns": ["id bigint", "tenant_id uuid", "job_id bigint = null", "recipient text", "subject text",
+      "columns": ["id any", "tenant_id uuid", "job_id bigint = null", "recipient text", "subject text",
         "status mdm.email_status", "provider text = null", "provider_message_id text = null", "error text = null",
         "refused boolean = false", "unknown_sends int = 0", "sent_at timestamptz"],
       "insert": ["tenant_id", "job_id", "recipient", "subject", "status", "provider", "provider_message_id", "error",
-        "refused", "unknown_sends"],
+        "refused", "unknown_sends", "sent_at"],
       "update": [],
       "nullable": ["error", "sent_at"],
       "unique": [{"columns": ["job_id", "recipient"], "where": "job_id IS NOT NULL"}],

@@ -25,13 +25,15 @@ begin
     from jsonb_array_elements(current_setting('mdm.platform')::jsonb) e
     join pg_catalog.pg_class c on c.oid = (e ->> 'oid')::oid
     cross join lateral (
-      select split_part(d, ' ', 1), split_part(d, ' ', 2), replace(split_part(d, ' ', 2), '|', ' or an '),
+      select split_part(d, ' ', 1), split_part(d, ' ', 2),
+        replace(replace(split_part(d, ' ', 2), '|', ' or an '), 'any', 'any type'),
         nullif(split_part(d, ' = ', 2), '')
       from jsonb_array_elements_text(e -> 'columns') d) n (name, type, type_name, default_value)
     left join pg_catalog.pg_attribute a on a.attrelid = c.oid and a.attname = n.name and not a.attisdropped
     left join pg_catalog.pg_type h on h.oid = a.atttypid
     left join pg_catalog.pg_type b on b.oid = coalesce(nullif(h.typbasetype, 0), h.oid)
-    left join pg_catalog.pg_type w on w.oid = to_regtype(split_part(n.type, '|', 1))
+    left join pg_catalog.pg_type w
+      on w.oid = case n.type when 'any' then b.oid else to_regtype(split_part(n.type, '|', 1)) end
     where not (e -> 'is_stand_in')::boolean
       -- Types of one category are interchangeable, such as int and bigint. An enum, uuid or jsonb must match exactly.
       and not coalesce(b.oid = w.oid or (b.typcategory = w.typcategory and b.typcategory not in ('E', 'U')), false)
