@@ -86,7 +86,8 @@ begin
     and l.recipient = p_recipient
     and (l.status not in ('sent', 'failed', 'suppressed')
       -- A platform may use one of our labels for a bounce.
-      or (p_outcome = 'sent' and l.sent_at is null and not mdm._is_stand_in('aa_email_log')))
+      or (p_outcome = 'sent' and l.sent_at is null and 'mdm_platform' <> (
+        select pg_get_userbyid(c.relowner) from pg_catalog.pg_class c where c.oid = 'mdm.aa_email_log'::regclass)))
   returning l.* into v_log;
   if not found then
     perform mdm._refuse('MJ004', 'this recipient is not marked as sending',
