@@ -9,3 +9,4 @@
 \ir ../migrations/kinds_0008_idempotent.sql
 \ir ../migrations/kinds_0009_cleanup_position.sql
 \ir ../migrations/kinds_0010_ordered_ids.sql
+\ir ../migrations/kinds_0011_endpoint_options.sql
