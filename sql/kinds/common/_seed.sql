@@ -16,7 +16,8 @@ begin
     tenant_required, fair, idempotent, redact, step_function, cleanup_function)
   values
     ('email_send', 'Send an email through the provider',
-      '30 s', '24 h', 16, 50, '5 min', '720 h', 'full', true, true, false, '{text,html,unsubscribe_url}', null,
+      '30 s', '24 h', 16, 50, '5 min', '720 h', 'full', true, true, false,
+      '{text,html,unsubscribe_url,attachments,headers}', null,
       'mdm.settle_emails'),
     ('bulk_import', 'Validate and commit the rows of an import',
       '60 s', '6 h', 5, 120, '60 min', '720 h', 'full', true, true, true, '{}', null, 'mdm.settle_imports'),

@@ -10,3 +10,4 @@
 \ir ../migrations/kinds_0009_cleanup_position.sql
 \ir ../migrations/kinds_0010_ordered_ids.sql
 \ir ../migrations/kinds_0011_endpoint_options.sql
+\ir ../migrations/kinds_0012_email_attachments.sql

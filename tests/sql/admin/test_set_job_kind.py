@@ -102,7 +102,8 @@ def test_built_in_kinds_have_the_specified_settings(conn: Connection, expected: 
     assert (row["jitter"], row["retention_dlq"], row["retention_failed"]) == (0.1, None, None)
     assert row["enabled"]
     assert row["idempotent"] == (row["job_kind"] in ("bulk_import", "reindex", "index_sync", "gin_backfill"))
-    assert row["redact"] == (["text", "html", "unsubscribe_url"] if row["job_kind"] == "email_send" else [])
+    private = ["text", "html", "unsubscribe_url", "attachments", "headers"]
+    assert row["redact"] == (private if row["job_kind"] == "email_send" else [])
 
 
 def test_there_are_eight_kinds(conn: Connection) -> None:

@@ -105,8 +105,9 @@ def lost_rows(before, after):
 
 def _upgraded(table, row):
     """Return a row as an upgrade must leave it."""
-    if table == "aa_job_kind" and row["job_kind"] == "email_send" and "unsubscribe_url" not in row["redact"]:
-        return row | {"redact": [*row["redact"], "unsubscribe_url"]}
+    if table == "aa_job_kind" and row["job_kind"] == "email_send":
+        added = [key for key in ("unsubscribe_url", "attachments", "headers") if key not in row["redact"]]
+        return row | {"redact": [*row["redact"], *added]}
     return row
 
 

@@ -221,18 +221,18 @@ def test_mark_email_sends_when_the_suppression_is_over(conn: Connection, tenant:
     assert mark(conn, claimed)["decision"] == "send"
 
 
-def test_unsubscribe_url_is_hidden_also_after_an_upgrade_that_keeps_the_operators_keys(conn, tenant):
-    migration = (ROOT / "sql" / "kinds" / "migrations" / "kinds_0006_unsubscribe_url.sql").read_text()
+@pytest.mark.parametrize(
+    ("name", "keys"), [("unsubscribe_url", ["unsubscribe_url"]), ("email_attachments", ["attachments", "headers"])]
+)
+def test_new_keys_are_hidden_also_after_an_upgrade_that_keeps_the_operators_keys(conn, tenant, name, keys):
+    [migration] = (ROOT / "sql" / "kinds" / "migrations").glob(f"*_{name}.sql")
     conn.execute("update mdm.aa_job_kind set redact = '{subject}' where job_kind = 'email_send'")
     for _ in range(2):  # the adoption of a copy repeats it
-        conn.execute(migration.split("$migration$")[1])
-    assert value(conn, "select redact from mdm.aa_job_kind where job_kind = 'email_send'") == [
-        "subject",
-        "unsubscribe_url",
-    ]
-    enqueue(conn, "email_send", tenant_id=tenant, payload={"unsubscribe_url": "https://example.org/secret"})
+        conn.execute(migration.read_text().split("$migration$")[1])
+    assert value(conn, "select redact from mdm.aa_job_kind where job_kind = 'email_send'") == ["subject", *keys]
+    enqueue(conn, "email_send", tenant_id=tenant, payload=dict.fromkeys(keys, "secret"))
     fail(conn, claim_one(conn, "email_send"), retryable=False)
-    assert value(conn, "select payload from mdm.v_job_dlq") == {"unsubscribe_url": "[redacted]"}
+    assert value(conn, "select payload from mdm.v_job_dlq") == dict.fromkeys(keys, "[redacted]")
 
 
 def test_what_a_mail_says_is_hidden_from_the_dlq_and_the_audit(conn: Connection, tenant: UUID) -> None:
