@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from statistics import median
 from typing import Final
 
 from endpoint import endpoint
@@ -15,6 +16,7 @@ MIN_ROWS: Final = 20_000  # a tenth of it must still take several chunks
 MAX_ROWS_WITH_RANDOM_IDS: Final = 100_000
 SECRET: Final = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3"
 EVENTS_A_COMMIT: Final = 10
+ALLOW_LOOPBACK: Final = {"JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.1"}
 
 
 def platform(bench: Bench) -> None:
@@ -32,8 +34,11 @@ def platform(bench: Bench) -> None:
     if "random-ids" in parts:
         _compare_with_plain_sql(bench, min(rows, MAX_ROWS_WITH_RANDOM_IDS), random_ids=True)
     if "webhooks" in parts:
-        events = rows // 5
-        _report_pace(bench, "webhooks", "events", _deliver(bench, events), _deliver(bench, events // 10))
+        events = rows // 500 * 100  # a tenth of them must fill whole commits too
+        if bench.options.against:
+            _compare_webhooks(bench, events)
+        else:
+            _report_pace(bench, "webhooks", "events", _deliver(bench, events), _deliver(bench, events // 10))
 
 
 def _compare_with_plain_sql(bench: Bench, rows: int, *, random_ids: bool) -> EntityJobs:
@@ -73,10 +78,23 @@ def _report_pace(bench: Bench, job: str, items: str, large: Pace, small: Pace) -
     bench.report("platform", f"{job}: longest transaction", large.longest_transaction_seconds * 1000, "ms")
 
 
-def _deliver(bench: Bench, events: int) -> Pace:
-    with endpoint() as consumer, bench.database() as dsn, connect(dsn) as conn:
+def _compare_webhooks(bench: Bench, events: int) -> None:
+    """Take turns with the commits of --against, and report the medians."""
+    paces: dict[str, list[Pace]] = {commit: [] for commit in ("", *bench.options.against)}
+    for _ in range(bench.options.runs):
+        for commit, runs in paces.items():
+            runs.append(_deliver(bench, events, commit))
+    rate = {commit: median(run.rate() for run in runs) for commit, runs in paces.items()}
+    cpu = {commit: median(run.cpu_seconds for run in runs) for commit, runs in paces.items()}
+    for commit in bench.options.against:
+        bench.report("platform", f"webhooks: {events:,} events", rate[""], "events/s", rate[commit], commit)
+        bench.report("platform", "webhooks: database CPU", cpu[""], "s", cpu[commit], commit)
+
+
+def _deliver(bench: Bench, events: int, commit: str = "") -> Pace:
+    with endpoint() as consumer, bench.database(commit) as dsn, connect(dsn) as conn:
         _add_events(conn, consumer.port, events)
-        with bench.runner(dsn, kinds="outbox_dispatch", environ={"JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.1"}) as runner:
+        with bench.runner(dsn, kinds="outbox_dispatch", environ=ALLOW_LOOPBACK, commit=commit) as runner:
             pace = follow(conn, runner, lambda: consumer.posts, events)
         delivered = number_of(conn, "select count(*) from mdm.aa_webhook_delivery where status = 'delivered'")
     if not events == delivered == consumer.posts:
