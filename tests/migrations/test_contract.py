@@ -84,6 +84,7 @@ def test_no_function_uses_a_column_that_the_contract_leaves_out(fresh_dsn, conne
     if not value(conn, "select exists (select from pg_available_extensions where name = 'plpgsql_check')"):
         missing("plpgsql_check", "this server has no such extension")
     conn.execute("create extension plpgsql_check")
+    conn.execute("drop trigger aa_webhook_endpoint_options on mdm.aa_webhook_endpoint")  # only the stand-in has it
     columns = listed(entries(conn), "columns")
     for table, needed in columns.items():
         query = "select attname from pg_attribute where attrelid = %s::regclass and attnum > 0"

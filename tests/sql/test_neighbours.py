@@ -32,7 +32,8 @@ SHARED = [
     # Anybody's maintenance removes what has expired.
     r"bound\+ (claim_job|cleanup_step|heartbeat_step) .*?: \w+ aa_job_(bucket|cool_down|hold|value|wake_up):",
     # Any dispatch job creates the deliveries for everybody's new events. It takes only its own.
-    r"bound\+? claim_deliveries extra: (\w+ aa_outbox_event|locked aa_webhook_endpoint|changed \w+_delivery: <NULL>)",
+    r"bound\+? claim_(deliveries|webhooks) extra: "
+    r"(\w+ aa_outbox_event|locked aa_webhook_endpoint|changed \w+_delivery: <NULL>)",
     # The IDs of runners are not for each tenant, so a neighbour's is taken.
     r"bound (announce_runner|heartbeat_step) ((missing|not ours): changed|extra: locked) aa_job\w*_runner:.*elder",
     # Only an unbound login sees how busy a runner for several tenants is, and whom else it serves.
@@ -46,7 +47,7 @@ SHARED = [
     r"bound (aa_import_row|import_rejects) ",
 ]
 # These work for all tenants, whichever job or runner asks.
-FOR_ALL = re.compile(r"claim_deliveries|enqueue_next_dispatch|heartbeat_step\(p_part => '(timers|cleanup)")
+FOR_ALL = re.compile(r"claim_(deliveries|webhooks)|enqueue_next_dispatch|heartbeat_step\(p_part => '(timers|cleanup)")
 # Summaries of the whole queue, and lookups that refuse a name that several tenants have.
 NOT_FOR_ALL = re.compile(
     r"v_job_(checks|health)|job_(metrics|warnings)|find_jobs_left|import_targets|locate_celery|(get|delete)_value"

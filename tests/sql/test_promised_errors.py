@@ -262,6 +262,7 @@ CASES = {
     "wants_index": leased(", 'create index'"),
     "lock_index_builds": {"MJ007": (AS_STRANGER, "")},
     "claim_deliveries": leased(),
+    "claim_webhooks": leased(),
     "record_deliveries": leased(", '[]'"),
     "enqueue_next_dispatch": leased(),
     "compact_outbox": {"MJ005": "0"},
@@ -292,6 +293,7 @@ COPY_CASES = {("claim_job", "MJ007"), ("check_tenants", "MJ007"), ("clear_jobs",
 # kinds/reindex/test_set_search_vector_function.py has these.
 VECTOR_CASES = {("set_search_vector_function", "MJ005"), ("set_search_vector_function", "MJ007")}
 VECTOR_CASES |= {("reindex_chunk", "MJ007"), ("import_chunk", "MJ007")}
+TRIGGER_CASES = {("check_webhook_endpoint", "MJ005")}  # kinds/outbox/test_endpoint_options.py
 # execution/test_renew_tokens.py has this.
 ISOLATION_CASES = {("renew_tokens", "MJ005")}
 
@@ -303,7 +305,7 @@ def test_every_promise_has_a_case(conn):
     promised = {(each["name"], code) for each in rows(conn, query) for code in SQLSTATE.findall(each["comment"] or "")}
     tested = {(function, code) for function, cases in CASES.items() for code in cases}
     tested |= {(function, "55P03") for function in LOCK_CASES} | INDEX_CASES | COPY_CASES | ISOLATION_CASES
-    tested |= VECTOR_CASES
+    tested |= VECTOR_CASES | TRIGGER_CASES
     assert sorted(promised - NOT_PROMISED - tested) == []
 
 

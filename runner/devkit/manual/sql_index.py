@@ -86,7 +86,7 @@ KINDS: Final = {
     "Email": "send_email mark_email record_email record_email_sent settle_emails",
     "Webhooks": (
         "list_webhook_endpoints enable_webhook_endpoint replay_deliveries visible_url "
-        "enqueue_outbox_dispatch claim_deliveries record_deliveries "
+        "enqueue_outbox_dispatch check_webhook_endpoint claim_webhooks claim_deliveries record_deliveries "
         "enqueue_next_dispatch settle_outbox give_up_deliveries compact_outbox wake_outbox"
     ),
     "Imports": (

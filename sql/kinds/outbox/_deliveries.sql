@@ -3,27 +3,32 @@
 -- A delivery is looked up with "(event_id, endpoint_id) between key and key", which only the primary key can answer.
 -- Given two equalities and stale statistics, the planner may read all deliveries of the endpoint for each lookup.
 
--- Returns whether a job runs under this lease, or may do so because it is hidden from this login. Returns false for
--- NULL.
+-- Returns one row that says whether a job runs under this lease, or may do so because it is hidden from a bound login.
 -- A delivery belongs to the lease that claimed it, and is free again once that job finishes or is recovered. A
 -- tenant-bound login cannot see other tenants' jobs, so it must assume that their leases hold. Testing status =
 -- 'running' would attract the planner to the partial index of running jobs, which is full of dead entries.
+-- The result is a table so that the planner inlines it, which spares a claim one function call for each delivery.
+create or replace function mdm._lease_state(p_job_id bigint, p_lease_no bigint, p_is_bound boolean)
+returns table (holds boolean)
+language sql
+stable
+parallel safe
+as $$
+  select coalesce(
+    (select (j.lease_no = p_lease_no and j.claimed_at is not null and j.completed_at is null) is true
+      from mdm.aa_job j
+      where j.id = p_job_id),
+    p_job_id is not null and p_is_bound);
+$$;
+
+-- Returns the answer of _lease_state for this login, and false for NULL.
 create or replace function mdm._holds_lease(p_job_id bigint, p_lease_no bigint)
 returns boolean
 language sql
 stable
 parallel safe
 as $$
-  select exists (
-    select
-    from mdm.aa_job j
-    where j.id = p_job_id
-      and j.lease_no = p_lease_no
-      and j.claimed_at is not null
-      and j.completed_at is null)
-    or (p_job_id is not null
-      and mdm.bound_tenants() is not null
-      and not exists (select from mdm.aa_job j where j.id = p_job_id));
+  select l.holds from mdm._lease_state(p_job_id, p_lease_no, mdm.bound_tenants() is not null) l;
 $$;
 
 -- Stores the results of posts as delivered, failed (retried with the kind's backoff) or dlq, and returns the updated

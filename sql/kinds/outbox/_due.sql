@@ -82,10 +82,9 @@ begin
     select u.id, due.event_ids, due.times
     from unnest(p_endpoint_ids, p_starts) u (id, start_at)
     cross join lateral (
-      select e.failures
-      from mdm.aa_webhook_endpoint e
-      where e.id = u.id
-        and e.enabled
+      select e.failures, e.max_concurrency
+      from mdm._read_endpoint(u.id) e
+      where e.enabled
         and (e.paused_until is null or e.paused_until <= c_now)
         and (c_tenant_ids is null or e.tenant_id = any (c_tenant_ids))
       offset 0) w
@@ -94,17 +93,12 @@ begin
       select case
           when bool_or(p.job_id <> p_job_id) then 0
           when w.failures > 0 then 1
-          else p_per_endpoint
+          else least(p_per_endpoint, w.max_concurrency)
         end - count(*) as posts
       from mdm.aa_webhook_delivery p
-      left join lateral (
-        select j.id, j.lease_no, j.claimed_at, j.completed_at from mdm.aa_job j where j.id = p.job_id
-        offset 0) j on true
       where p.endpoint_id = u.id
         and p.job_id is not null
-        -- The same test as mdm._holds_lease, without a function call for each row.
-        and case when j.id is null then c_tenant_ids is not null
-          else j.lease_no = p.lease_no and j.claimed_at is not null and j.completed_at is null end
+        and (select l.holds from mdm._lease_state(p.job_id, p.lease_no, c_tenant_ids is not null) l)
     ) room
     cross join lateral (
       select array_agg(d.event_id::bigint) as event_ids, array_agg(d.available_at::timestamptz) as times
@@ -114,11 +108,8 @@ begin
         where c.endpoint_id = u.id
           and c.status in ('pending', 'failed')
           and c.available_at between u.start_at and c_now
-          and (c.job_id is null or not coalesce(
-            (select j.lease_no = c.lease_no and j.claimed_at is not null and j.completed_at is null
-              from mdm.aa_job j
-              where j.id = c.job_id),
-            c_tenant_ids is not null))
+          and (c.job_id is null
+            or not (select l.holds from mdm._lease_state(c.job_id, c.lease_no, c_tenant_ids is not null) l))
         order by c.available_at, c.event_id
         limit greatest(least(room.posts, p_limit), 0)
         for no key update skip locked) d

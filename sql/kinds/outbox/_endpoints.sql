@@ -86,19 +86,20 @@ begin
       where w.id = v_endpoint.id
         and k.job_kind = 'outbox_dispatch';
     else
-      -- A late success shows that the endpoint responds, but does not lift a pause that it asked for.
+      -- A late success shows that the endpoint responds, but does not lift a pause that it asked for. One failure
+      -- stays with that pause, so that a single post probes the endpoint afterwards.
       update mdm.aa_webhook_endpoint w
-      set failures = 0,
-        paused_until = case
-          when w.paused_until > v_now and exists (
+      set (failures, paused_until) = (
+        select case when p.stays then 1 else 0 end, case when p.stays then w.paused_until end
+        from (
+          select w.paused_until > v_now and exists (
             select
             from mdm.aa_webhook_delivery d
             where d.endpoint_id = v_endpoint.id
               and d.status = 'failed'
               and d.available_at > v_now
               and d.response_status in (429, 502, 503, 504))
-          then w.paused_until
-        end
+          offset 0) p (stays))
       where w.id = v_endpoint.id
         and w.failures > 0;
     end if;

@@ -43,6 +43,7 @@ grant execute on function mdm.reindex_chunk(bigint, bigint, int) to mdm_worker;
 
 -- outbox_dispatch
 grant execute on function
+  mdm.claim_webhooks(bigint, bigint, int, int),
   mdm.claim_deliveries(bigint, bigint, int, int),
   mdm.record_deliveries(bigint, bigint, jsonb),
   mdm.enqueue_next_dispatch(bigint, bigint)
@@ -87,6 +88,7 @@ grant select on mdm.v_webhook_dlq, mdm.v_reindex_progress to mdm_monitor, mdm_ad
 grant execute on function
   mdm.enqueue_bulk_import(),
   mdm.enqueue_outbox_dispatch(),
+  mdm.check_webhook_endpoint(),
   mdm.enqueue_virus_scan(),
   mdm.enqueue_index_sync(),
   mdm.enqueue_gin_backfill(),

@@ -1,6 +1,7 @@
 -- The views and triggers that repeatable.sql creates. Adoption finds our other objects by running the migrations, but
 -- must be told that these are ours too.
 set mdm.views_of_kinds = '{v_reindex_progress, v_webhook_dlq}';
-set mdm.triggers_of_kinds = '{aa_import_bulk_import, aa_outbox_event_dispatch, aa_webhook_endpoint_secret,
-  aa_webhook_endpoint_secret_length, ddm_attachment_forget_virus_scan, ddm_attachment_virus_scan,
-  ddm_entity_search_vector, ddm_entity_type_attribute_index_sync, ddm_entity_type_gin_backfill}';
+set mdm.triggers_of_kinds = '{aa_import_bulk_import, aa_outbox_event_dispatch, aa_webhook_endpoint_options,
+  aa_webhook_endpoint_secret, aa_webhook_endpoint_secret_length, ddm_attachment_forget_virus_scan,
+  ddm_attachment_virus_scan, ddm_entity_search_vector, ddm_entity_type_attribute_index_sync,
+  ddm_entity_type_gin_backfill}';

@@ -36,12 +36,14 @@ set mdm.objects_of_kinds = '
   relation uq_ddm_entity_type_attribute_key ddm_entity_type_attribute;
   routine _abandoned_objects 4 text text _int8 _int8;
   routine _add_import_progress 3 uuid jsonb int4;
+  routine _advance_outbox_scan 3 int8 int4 bool;
   routine _apply_chunk 3 aa_import int4 bool;
   routine _attribute_index 2 uuid text;
   routine _attribute_index_name 2 uuid text;
   routine _audit_job 4 text int8 uuid jsonb;
   routine _caller_may_read 1 regclass;
   routine _check_email 5 _text text text text text;
+  routine _check_endpoint_headers 2 text jsonb;
   routine _check_row_limit 1 int4;
   routine _check_search_vector_function 1 regproc;
   routine _check_values 4 aa_import int4 _int4 bool;
@@ -91,6 +93,7 @@ set mdm.objects_of_kinds = '
   routine _is_padded 2 uuid text;
   routine _key_stem 1 text;
   routine _later_imports 1 aa_import;
+  routine _lease_state 3 int8 int8 bool;
   routine _leftover_indexes 0;
   routine _leftover_warnings 1 text;
   routine _link_rows 1 aa_import;
@@ -117,6 +120,7 @@ set mdm.objects_of_kinds = '
   routine _purge_rows_of 4 aa_import int4 int4 bool;
   routine _read_boolean 1 text;
   routine _read_chunk 3 aa_import int4 _int4;
+  routine _read_endpoint 1 uuid;
   routine _read_json 1 jsonb;
   routine _read_position 1 text;
   routine _record_email 6 int8 int8 text text text text;
@@ -129,6 +133,7 @@ set mdm.objects_of_kinds = '
   routine _reindex_type 1 jsonb;
   routine _reject_import_row 3 aa_import int4 text;
   routine _reject_repeats 3 aa_import _int4 _int4;
+  routine _render_event 2 int8 timestamptz;
   routine _require_current_reader 1 aa_import;
   routine _require_import_access 0;
   routine _require_known_types 1 aa_import;
@@ -169,7 +174,9 @@ set mdm.objects_of_kinds = '
   routine _without_repeated_failures 1 jsonb;
   routine attachment_to_scan 2 int8 int8;
   routine check_import 1 uuid;
+  routine check_webhook_endpoint 0;
   routine claim_deliveries 2 int8 int8 int4 int4;
+  routine claim_webhooks 2 int8 int8 int4 int4;
   routine compact_outbox 0 int4;
   routine configure_import 1 uuid bool bool jsonb;
   routine create_import 3 uuid uuid text;

@@ -80,8 +80,12 @@
 \ir ../outbox/_endpoints.sql
 \ir ../outbox/_deliveries.sql
 \ir ../outbox/_new_events.sql
+\ir ../outbox/_requests.sql
 \ir ../outbox/_due.sql
+\ir ../outbox/_scan.sql
+\ir ../outbox/check_webhook_endpoint.sql
 \ir ../outbox/enqueue_outbox_dispatch.sql
+\ir ../outbox/claim_webhooks.sql
 \ir ../outbox/claim_deliveries.sql
 \ir ../outbox/record_deliveries.sql
 \ir ../outbox/enqueue_next_dispatch.sql
@@ -145,4 +149,5 @@
 \ir ../platform/aa_outbox_event_dispatch.sql
 \ir ../platform/aa_import_bulk_import.sql
 \ir ../platform/aa_webhook_endpoint_secret.sql
+\ir ../platform/aa_webhook_endpoint_options.sql
 \ir ../../setup/act_as/installer.sql

@@ -22,6 +22,11 @@ def make_endpoint(conn: Connection, tenant_id: UUID, url: str = "http://127.0.0.
     return made
 
 
+def set_headers(conn: Connection, endpoint_id: UUID, headers: Any) -> None:
+    """Give an endpoint its own headers."""
+    conn.execute("update mdm.aa_webhook_endpoint set headers = %s where id = %s", (Jsonb(headers), endpoint_id))
+
+
 def make_event(
     conn: Connection, tenant_id: UUID | None, event_type: str = "entity.updated", payload: Any = None
 ) -> int:

@@ -22,6 +22,8 @@ class Delivery(NamedTuple):
     secret: str
     webhook_id: str
     body: str
+    headers: dict[str, str] | None
+    error: str | None  # why it must not be posted
 
 
 class Posted(NamedTuple):
@@ -37,10 +39,11 @@ class Posted(NamedTuple):
     retry_after: float | None = None  # seconds
 
 
-def claim_deliveries(conn: psycopg.Connection[Any], job: Job, limit: int, per_endpoint: int) -> list[Delivery]:
+def claim_webhooks(conn: psycopg.Connection[Any], job: Job, limit: int, per_endpoint: int) -> list[Delivery]:
     """Take up to `limit` due deliveries, so that the job has `per_endpoint` of each endpoint; none another job has."""
     cursor = conn.cursor(row_factory=args_row(Delivery)).execute(
-        "select event_id, endpoint_id, url, secret, webhook_id, body from mdm.claim_deliveries(%s, %s, %s, %s)",
+        """select event_id, endpoint_id, url, secret, webhook_id, body, details -> 'headers', details ->> 'error'
+           from mdm.claim_webhooks(%s, %s, %s, %s)""",
         (job.id, job.lease_no, limit, per_endpoint),
     )
     return cursor.fetchall()

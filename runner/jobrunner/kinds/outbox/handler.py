@@ -12,7 +12,7 @@ from typing import Final
 from jobrunner.errors import Snooze
 from jobrunner.job import Context, Job
 from jobrunner.kinds.environ import read_settings
-from jobrunner.kinds.outbox.db import Delivery, Posted, claim_deliveries, enqueue_next_dispatch, record_deliveries
+from jobrunner.kinds.outbox.db import Delivery, Posted, claim_webhooks, enqueue_next_dispatch, record_deliveries
 from jobrunner.kinds.outbox.sender import Sender
 from jobrunner.kinds.outbox.webhook import Poster, WebhookSettings
 
@@ -114,7 +114,7 @@ def _exchange(
     with ctx.chunk() as chunk:
         if results:
             record_deliveries(chunk.connection, job, results)
-        claimed = claim_deliveries(chunk.connection, job, limit, per_endpoint) if limit else []
+        claimed = claim_webhooks(chunk.connection, job, limit, per_endpoint) if limit else []
         if idle and not claimed:
             enqueue_next_dispatch(chunk.connection, job)
     return claimed

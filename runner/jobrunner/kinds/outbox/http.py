@@ -6,7 +6,7 @@ import asyncio
 import ssl
 import time
 import weakref
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -45,11 +45,13 @@ class HttpPoster:
         # Outlive the poster: the garbage collector would otherwise destroy the session before the loop can close it.
         weakref.finalize(self, lambda session: None, self._session)
 
-    async def post(self, url: str, secret: str, webhook_id: str, body: str) -> Answer:
+    async def post(
+        self, url: str, secret: str, webhook_id: str, body: str, endpoint_headers: Mapping[str, str] | None = None
+    ) -> Answer:
         """Post one webhook. The timeout covers everything from the name lookup to the response headers."""
         content = body.encode()
         try:
-            target = parse_target(url)
+            target = parse_target(url, tuple(endpoint_headers.items()) if endpoint_headers else ())
         except ValueError as error:
             return Answer(None, self._describe(error))
         try:
@@ -72,8 +74,7 @@ class HttpPoster:
         """
         session = await anext(self._session)
         url = target.url
-        if target.basic_token is not None:
-            headers = headers | {"authorization": f"Basic {target.basic_token}"}
+        headers = target.headers | headers
         proxy = self._settings.proxy
         if proxy:
             await self._guard.resolve(url.raw_host or "")
@@ -109,7 +110,7 @@ async def _shared_session(guard: Guard | None, tls: ssl.SSLContext) -> AsyncGene
         connector=Connector(guard, tls),
         cookie_jar=aiohttp.DummyCookieJar(),
         timeout=aiohttp.ClientTimeout(),
-        headers={"accept-encoding": "identity"},
+        headers={"accept-encoding": "identity", "user-agent": "mdm-jobs"},
         auto_decompress=False,
         max_field_size=BODY_BYTES,
     ) as session:

@@ -105,7 +105,12 @@ class Sender:
         return endpoint.in_flight < self._per_endpoint and self._in_flight < limit
 
     async def _post(self, endpoint: _Endpoint, delivery: Delivery) -> None:
-        answer = await self._poster.post(delivery.url, delivery.secret, delivery.webhook_id, delivery.body)
+        if delivery.error is None:
+            answer = await self._poster.post(
+                delivery.url, delivery.secret, delivery.webhook_id, delivery.body, delivery.headers
+            )
+        else:
+            answer = Answer(None, delivery.error)
         endpoint.in_flight -= 1
         self._in_flight -= 1
         endpoint.has_answered = answer.status is not None

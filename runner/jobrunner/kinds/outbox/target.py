@@ -1,7 +1,10 @@
-"""An endpoint's URL: where to post, how to log in, and which parts must stay out of error messages."""
+"""An endpoint's URL and headers: where to post, how to log in, and which parts must stay out of error messages."""
 
 from __future__ import annotations
 
+import html
+import json
+import re
 from base64 import b64encode
 from dataclasses import dataclass
 from functools import lru_cache
@@ -10,27 +13,27 @@ from urllib.parse import quote, unquote, unquote_to_bytes
 
 from yarl import URL
 
-# A shorter path holds no token, and replacing it would only garble an error.
-SHORTEST_SECRET_PATH: Final = 8
+# A shorter path, or part of a header, holds no token, and replacing it would only garble an error.
+SHORTEST_SECRET_PART: Final = 8
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Target:
-    """A URL without its user and password, which become the token of Basic authentication."""
+    """A URL without its user and password, and the headers that log in."""
 
     url: URL
-    basic_token: str | None
+    headers: dict[str, str]
     secrets: tuple[str, ...]
 
     def redact(self, text: str) -> str:
-        """Remove the URL's secrets. aiohttp quotes the URL in some errors, and endpoints quote the request."""
-        for secret in self.secrets:
-            text = text.replace(secret, "[redacted]")
-        return text
+        """Remove the secrets. aiohttp quotes the URL in some errors, and endpoints quote the request."""
+        quoted = [re.escape(secret) for secret in self.secrets if secret in text]
+        # In one pass, because a short secret may be part of the word that replaces it.
+        return re.sub("|".join(quoted), "[redacted]", text) if quoted else text
 
 
 @lru_cache(maxsize=1024)
-def parse_target(text: str) -> Target:
+def parse_target(text: str, endpoint_headers: tuple[tuple[str, str], ...] = ()) -> Target:
     """Parse an endpoint's URL; raises ValueError. Its escapes stay as written, since a signature may cover them."""
     try:
         parsed = URL(text)
@@ -41,11 +44,28 @@ def parse_target(text: str) -> Target:
         raise ValueError("the URL must begin with http:// or https:// and a host")
     path = quote(written.raw_path_qs, safe="%/?:@!$&'()*+,;=[]|")
     url = URL(f"{parsed.origin()}{path}", encoded=True)
-    secrets = [part for part in (url.raw_path, url.raw_query_string) if len(part) >= SHORTEST_SECRET_PATH]
+    secrets = [part for part in (url.raw_path, url.raw_query_string) if len(part) >= SHORTEST_SECRET_PART]
     user = written.raw_user or ""
     password = written.raw_password or ""
-    token = None
+    headers = dict(endpoint_headers)
+    for value in headers.values():
+        secrets += _secret_parts(value)
     if user or password:
         token = b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
+        headers["authorization"] = f"Basic {token}"
         secrets += [token, password or user, unquote(password or user)]  # a user without a password is an API key
-    return Target(url, token, tuple(sorted(secrets, key=len, reverse=True)))
+    spellings = {spelling for secret in secrets if secret for spelling in _spellings(secret)}
+    return Target(url, headers, tuple(sorted(spellings, key=len, reverse=True)))
+
+
+def _secret_parts(value: str) -> list[str]:
+    """Return a header's value, the token after a scheme such as Bearer, and long parts such as a cookie's value."""
+    whole = value.strip()
+    parts = [part for part in re.split(r'[ ,;="]', whole) if len(part) >= SHORTEST_SECRET_PART]
+    return [whole, whole.partition(" ")[2].strip(), *parts]
+
+
+def _spellings(secret: str) -> set[str]:
+    """Return a secret as a response may quote it: plain, in JSON, in HTML or in a URL."""
+    in_json = json.dumps(secret)[1:-1]
+    return {secret, in_json, in_json.replace("/", "\\/"), html.escape(secret), quote(secret, safe="")}

@@ -35,7 +35,9 @@ class Answer(NamedTuple):
 class Poster(Protocol):
     """The interface between outbox_dispatch and an HTTP client."""
 
-    async def post(self, url: str, secret: str, webhook_id: str, body: str) -> Answer:
+    async def post(
+        self, url: str, secret: str, webhook_id: str, body: str, endpoint_headers: Mapping[str, str] | None = None
+    ) -> Answer:
         """Post one webhook. An error of the endpoint is an Answer, not an exception."""
 
 
@@ -92,7 +94,6 @@ def signed(webhook_id: str, timestamp: int, content: bytes, secret: str) -> dict
     digests = (base64.b64encode(hmac.digest(key, signed_text, hashlib.sha256)).decode() for key in keys)
     return {
         "content-type": "application/json",
-        "user-agent": "mdm-jobs",
         "webhook-id": webhook_id,
         "webhook-timestamp": str(timestamp),
         "webhook-signature": " ".join(f"v1,{digest}" for digest in digests),

@@ -21,6 +21,7 @@ from factories.jobs import (
     enqueue,
     finish,
     job,
+    make_due,
     make_kind,
     make_tenant,
     recover,
@@ -41,6 +42,7 @@ from factories.outbox import (
     take,
     undispatched,
 )
+from installed import bind_to_tenant
 
 Connect = Callable[..., Connection]
 
@@ -622,6 +624,54 @@ def test_late_results_neither_lift_nor_lengthen_a_pause(conn: Connection, tenant
     assert endpoint(conn, made) == paused
     store(conn, claimed, [third])
     assert endpoint(conn, made)["paused_until"] == paused["paused_until"] is not None
+
+
+def test_one_post_probes_an_endpoint_whose_pause_saw_late_successes(conn: Connection, tenant: UUID) -> None:
+    make_kind(conn, "outbox_dispatch", base_delay="10 min")
+    make_endpoint(conn, tenant)
+    make_events(conn, tenant, 10)
+    claimed = claimed_dispatch(conn)
+    busy, *late = take(conn, claimed)
+    store(conn, claimed, [busy], 429, "busy")
+    for one in late:
+        store(conn, claimed, [one])
+    assert take(conn, claimed) == []
+    conn.execute("update mdm.aa_webhook_endpoint set paused_until = clock_timestamp()")
+    [probe] = take(conn, claimed)
+    assert take(conn, claimed) == []
+    store(conn, claimed, [probe])
+    assert len(take(conn, claimed)) == 4
+
+
+@pytest.mark.parametrize("is_bound", [False, True])
+@pytest.mark.parametrize("holder", ["running", "done", "recovered", "claimed again", "deleted"])
+def test_delivery_and_its_endpoint_are_free_exactly_when_the_lease_has_ended(
+    conn: Connection, connect: Connect, tenant: UUID, holder: str, is_bound: bool
+) -> None:
+    make_endpoint(conn, tenant)
+    make_events(conn, tenant, 2)
+    for _ in range(2):
+        enqueue(conn, "outbox_dispatch", tenant_id=tenant, priority=1)
+    first, second = claim(conn, "outbox_dispatch", limit=2, tenant_ids=[tenant])
+    take(conn, first, limit=1)
+    if holder in ("done", "deleted"):
+        finish(conn, first)
+    elif holder != "running":
+        age(conn, first["id"])
+        recover(conn)
+    if holder == "claimed again":
+        make_due(conn, first["id"])
+        assert claim_one(conn, "outbox_dispatch", tenant_ids=[tenant])["id"] == first["id"]
+    elif holder == "deleted":
+        conn.execute("delete from mdm.aa_job where id = %s", (first["id"],))
+    if is_bound:
+        bind_to_tenant(conn, "test_mdm_worker", tenant)
+    worker = connect(role="mdm_worker")
+    holds = holder == "running" or (holder == "deleted" and is_bound)  # a bound login takes the job for a hidden one
+    conn.execute("update mdm.aa_webhook_delivery set available_at = '2100-01-01' where job_id is null")
+    assert (next_run(worker, second).year >= 2099) == holds
+    all_due(conn)
+    assert len(take(worker, second)) == (0 if holds else 2)
 
 
 @pytest.mark.parametrize(("kind", "hours"), [("email_send", 106), ("outbox_dispatch", 71)])

@@ -1,0 +1,26 @@
+-- Tells the writer of an endpoint at once what would otherwise fail its deliveries. A writer needs no privilege on our
+-- functions.
+create or replace function mdm.check_webhook_endpoint()
+returns trigger
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  c_error constant text := mdm._check_endpoint_headers(new.url, new.headers) ->> 'error';
+begin
+  if c_error is not null then
+    perform mdm._refuse('MJ005', c_error, null,
+      'Set headers to an object such as {"Authorization": "Bearer ..."}, or to NULL.');
+  end if;
+  if new.max_concurrency < 1 then
+    perform mdm._refuse('MJ005', format('max_concurrency must be at least 1, got %s', new.max_concurrency), null,
+      'Use NULL for the runner''s limit. To hold back all requests, set paused_until.');
+  end if;
+  return new;
+end
+$$;
+
+comment on function mdm.check_webhook_endpoint() is
+  'Row trigger for an aa_webhook_endpoint that has the columns headers and max_concurrency. Refuses invalid values of '
+  'either with SQLSTATE MJ005.';
