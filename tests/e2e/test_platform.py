@@ -1,11 +1,12 @@
-"""The guide for an existing platform, block by block, on a platform that belongs to another role."""
+"""The guide and the recipes for an existing platform, block by block, on a platform that belongs to another role."""
 
 from __future__ import annotations
 
 import json
 import re
+import subprocess
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import psycopg
 import pytest
@@ -27,6 +28,7 @@ from servers.cluster import ROOT, PgServer, running_server
 
 GUIDE = blocks(ROOT / "docs/built-in-jobs/platform-tables.md")
 [*SETUP, BEFORE_UNINSTALLING] = GUIDE
+RECIPES = ROOT / "docs/built-in-jobs/platform-recipes.md"
 FILES = TESTS / "hostplatform"
 LOGINS = f"""
     create role {INSTALLER} login createrole;
@@ -119,9 +121,21 @@ def follow(platform, folder, steps):
                 remove_obstacles(platform)
 
 
+def install(platform, folder, steps):
+    follow(platform, folder, steps)
+    platform.conn.execute(OUR_LOGINS)
+
+
+def register_search_vectors(platform):
+    [block] = [each for each in blocks(RECIPES.with_name("reindexing.md")) if "german_vector" in each.text]
+    create, register = block.text.replace("public.", "mdm.").split("\n\n")
+    platform.execute(platform.dsn("platform"), create)
+    platform.execute(platform.dsn(INSTALLER), register)
+
+
 @pytest.fixture
 def platform(tmp_path_factory):
-    """The platform after the guide's last step before the runners."""
+    """The platform before the guide's first step."""
     folder = tmp_path_factory.mktemp("platform")
     (folder / "good").write_bytes(b"good")
     (folder / "bad").write_bytes(MARKER)
@@ -150,8 +164,6 @@ def platform(tmp_path_factory):
                 values ({NORD}, '{platform.consumer.url()}', '{SECRET}')""",
         )
         platform.kept = set(conn.execute(OBJECTS))
-        follow(platform, folder, SETUP)
-        conn.execute(OUR_LOGINS)
         yield platform
 
 
@@ -218,6 +230,12 @@ def all_kinds_have_their_effect(platform, folder):
     assert column("select gin_index_status::text from mdm.ddm_entity_type") == ["active"]
     actions = set(column("select action::text from mdm.audit_trail"))
     assert {"job_done", "email_sent", "email_suppressed", "attachment_scanned"} <= actions
+    actors = "select p.name from mdm.audit_trail join mdm.aa_principal p on p.id = principal_id where login = 'runner'"
+    assert set(column(actors)) == {"job runner"}
+    assert_healthy(platform)
+
+
+def assert_healthy(platform):
     assert violations(platform.conn) == {}
     code, out, _ = run(platform.dsn("ops"), "doctor", "--json")
     assert code == 0, [each for each in json.loads(out) if each["state"] == "fail"]
@@ -247,6 +265,19 @@ def dead_delivery_marks_the_platforms_event_as_failed(platform):
     platform.execute(platform.dsn("ops"), f"select mdm.replay_deliveries('{endpoint}')")
     platform.drain("outbox_dispatch")
     assert platform.column(status) == ["dispatched"]
+
+
+def outbox_is_fed_once_for_each_statement(platform):
+    counts = "select (select count(*) from mdm.aa_job), (select count(*) from mdm.aa_outbox_event)"
+    insert = f"""insert into mdm.platform_outbox_event (tenant_id, event_type, status)
+        select {NORD}, 'many', '{{}}' from generate_series(1, 5)"""
+    update = "update mdm.platform_outbox_event set status = 'pending' where event_type = 'many'"
+    for statement, new_jobs in (insert.format("pending"), 1), (insert.format("skipped"), 0), (update, 1), (update, 0):
+        jobs, events = platform.conn.execute(counts).fetchone()
+        platform.execute(platform.app_dsn(), statement)
+        assert platform.conn.execute(counts).fetchone() == (jobs + new_jobs, events + 5 * new_jobs)
+    platform.drain("outbox_dispatch")
+    assert [each.body["type"] for each in platform.consumer.received].count("many") == 10
 
 
 def jobs_wait_for_a_policy_that_was_dropped(platform):
@@ -286,9 +317,12 @@ def jobs_wait_for_a_policy_that_was_dropped(platform):
 
 
 def test_guide_leads_to_a_working_system_and_nothing_of_the_platform_is_lost(platform, tmp_path):
+    install(platform, tmp_path, SETUP)
+    register_search_vectors(platform)
     old_jobs_run_once_more_and_dead_ones_can_be_replayed(platform, tmp_path)
     all_kinds_have_their_effect(platform, tmp_path)
     history_names_who_asked(platform)
+    outbox_is_fed_once_for_each_statement(platform)
     dead_delivery_marks_the_platforms_event_as_failed(platform)
 
     objects, contents = set(platform.conn.execute(OBJECTS)), platform.contents()
@@ -311,3 +345,133 @@ def test_guide_leads_to_a_working_system_and_nothing_of_the_platform_is_lost(pla
         f"insert into mdm.platform_outbox_event (tenant_id, event_type) values ({NORD}, 'afterwards')",
         "update mdm.ddm_entity set attributes = attributes",
     )
+
+
+def recipes(*headings):
+    """Return the blocks under these headings."""
+    lines = RECIPES.read_text(encoding="utf-8").splitlines()
+    found = {}
+    for block in blocks(RECIPES):
+        heading = next(line for line in reversed(lines[: block.line]) if line.startswith("#"))
+        found.setdefault(heading.lstrip("# "), []).append(block)
+    return [block for heading in headings for block in found[heading]]
+
+
+def on_renamed_tables(block):
+    lines = (line.replace("on mdm.ddm_entity_type", "on mdm.platform_entity_type") for line in block.lines)
+    return replace(block, lines=tuple(lines))
+
+
+def all_kinds_work_on_adapted_tables(platform, folder):
+    column = platform.column
+    [city] = column(f"select 'city_' || {NORD}")
+    (folder / "cities.csv").write_text("code,name\nber,Berlin\nham,Hamburg\n")
+    arguments = ("import", str(folder / "cities.csv"), "--tenant", "Nord", "--type", city, "--key", "code")
+    code, _, log = run(platform.app_dsn(), *arguments)
+    assert code == 0, log
+    platform.drain("bulk_import")
+    platform.execute(
+        platform.app_dsn(),
+        f"select mdm.send_email({NORD}, '{{blocked@example.org, bob@example.org}}', 'new', 'Hallo')",
+        f"select mdm.request_reindex({NORD}, '{city}')",
+        f"insert into mdm.ddm_attachment (tenant_id, object_path, size_bytes) values ({NORD}, 'good', 4)",
+        "update mdm.platform_entity_type_attribute set sortable = true where attribute_key = 'population'",
+        "update mdm.platform_entity_type set is_external_source_target = true where deleted_at is null",
+    )
+    platform.drain()
+    assert [each["status"] for each in unfinished(platform)] == ["dlq", "failed"]  # as they were moved
+    assert set(platform.box.addressees) == {"ada@example.org", "bob@example.org"}
+    assert column("select to_address from mdm.platform_email_log where status = 'suppressed'") == [
+        "blocked@example.org"
+    ]
+    assert column("select status::text from mdm.aa_webhook_delivery") == ["delivered"]
+    assert column("select virus_scan_status::text from mdm.ddm_attachment") == ["clean"]
+    found = "select entity_key from mdm.ddm_entity where search_vector @@ 'berlin | hamburg' order by 1"
+    assert column(found) == ["ber", "ham"]
+    assert column("select index_status::text from mdm.ddm_entity_type_attribute where sortable") == ["active"]
+    assert column("select gin_index_status::text from mdm.ddm_entity_type") == ["active", "active"]
+    assert "local_key" not in value(platform.conn, "select pg_get_viewdef('mdm.v_reindex_progress')")
+    assert_healthy(platform)
+
+
+def soft_deletion_keeps_its_rules(platform):
+    owner = platform.dsn("platform")
+    deleted = "select deleted_key from mdm.ddm_entity where attributes ->> 'name' = 'deleted' order by 1"
+    assert platform.column(deleted) == ["ber", "ham", "kie"]
+    restore = "update mdm.ddm_entity set deleted_at = null where deleted_key = '{}'"
+    with pytest.raises(psycopg.errors.UniqueViolation):
+        platform.execute(owner, restore.format("ham"))
+    with pytest.raises(psycopg.errors.CheckViolation):
+        platform.execute(owner, "update mdm.ddm_entity set entity_key = null")
+    platform.execute(
+        owner, "update mdm.ddm_entity set deleted_at = now() where entity_key = 'ham'", restore.format("kie")
+    )
+    assert set(platform.column("select entity_key from mdm.ddm_entity")) == {"ber", "kie", None}
+
+    built = "select count(*) from pg_indexes where tablename = 'ddm_entity' and indexdef ~ 'attributes'"
+    assert platform.column(built) == [3]
+    platform.execute(
+        owner,
+        "update mdm.platform_entity_type_attribute set deleted_at = now(), sortable = false where sortable",
+        "update mdm.platform_entity_type set deleted_at = now(), is_external_source_target = false",
+    )
+    platform.drain("index_sync", "gin_backfill")
+    assert platform.column(built) == [0]
+
+
+def views_return_after_a_change_of_type(platform, folder):
+    views = "select relname, relowner, unnest(relacl)::text from pg_class where relkind = 'v'"
+    before = set(platform.conn.execute(views))
+    follow(platform, folder, recipes("Change the type of a column"))
+    assert set(platform.conn.execute(views)) == before
+
+
+def grants_reach_only_the_platforms_tables(platform, folder):
+    for objects in "select on all tables", "execute on all functions":
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            platform.execute(platform.dsn("platform"), f"grant {objects} in schema mdm to platform_app")
+    platform.conn.execute("""
+        revoke select on mdm.ddm_entity from platform_app;
+        revoke execute on function mdm.current_tenant from public""")
+    readable = "select relname from pg_class where has_table_privilege('platform_app', oid, 'select')"
+    before = set(platform.column(readable))
+    follow(platform, folder, recipes("Grant on all your tables"))
+    assert set(platform.column(readable)) - before == {"ddm_entity", "aa_webhook_delivery"}
+    platform.execute(platform.app_dsn(), "select mdm.current_tenant()")
+
+
+def backups_are_complete(platform, folder):
+    def dump(login, *options):
+        command = [platform.server.server.bin / "pg_dump", *options, platform.dsn(login)]
+        done = subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
+        return done.stderr or re.sub(r"(?m)^(\\(un)?restrict|SET row_security) .*", "", done.stdout)
+
+    whole = dump(platform.server.user)
+    assert "Hamburg" in whole
+    assert "permission denied" in dump("platform")
+    follow(platform, folder, recipes("Back up the database"))
+    assert dump("backup") == whole
+    platform.conn.execute(f"grant platform to {INSTALLER}")
+    assert dump(INSTALLER, "--enable-row-security") == whole
+
+
+@pytest.mark.parametrize("late", [False, True], ids=["before installing", "after installing"])
+def test_recipes_make_other_tables_work(platform, tmp_path, late):
+    platform.execute(platform.dsn("platform"), (FILES / "misfits.sql").read_text(encoding="utf-8"))
+    endpoints, *cascade = recipes("A view for the endpoints")
+    required = [*recipes("Columns with other names", "Deleted entities"), endpoints]
+    views = recipes("Suppressed addresses with capitals", "Types for each tenant", "Deleted types and attributes")
+    job_table, *guide = (block for block in SETUP if "blocked_recipient" not in block.text)
+    if late:
+        install(platform, tmp_path, [job_table, *required, *guide, *cascade, *views])
+        remove_obstacles(platform)
+        schema.migrate(platform.dsn(INSTALLER))
+    else:
+        install(platform, tmp_path, [job_table, *required, *views, *map(on_renamed_tables, guide), *cascade])
+        views_return_after_a_change_of_type(platform, tmp_path)
+    grants_reach_only_the_platforms_tables(platform, tmp_path)
+    all_kinds_work_on_adapted_tables(platform, tmp_path)
+    soft_deletion_keeps_its_rules(platform)
+    backups_are_complete(platform, tmp_path)
+    platform.conn.execute("delete from mdm.aa_outbox_event")
+    assert platform.column("select count(*) from mdm.aa_webhook_delivery") == [0]
