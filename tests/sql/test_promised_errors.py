@@ -294,6 +294,7 @@ COPY_CASES = {("claim_job", "MJ007"), ("check_tenants", "MJ007"), ("clear_jobs",
 VECTOR_CASES = {("set_search_vector_function", "MJ005"), ("set_search_vector_function", "MJ007")}
 VECTOR_CASES |= {("reindex_chunk", "MJ007"), ("import_chunk", "MJ007")}
 TRIGGER_CASES = {("check_webhook_endpoint", "MJ005")}  # kinds/outbox/test_endpoint_options.py
+TYPE_KEY_CASES = {("import_attributes", "MJ005")}  # kinds/test_shared_type_keys.py
 # execution/test_renew_tokens.py has this.
 ISOLATION_CASES = {("renew_tokens", "MJ005")}
 
@@ -305,7 +306,7 @@ def test_every_promise_has_a_case(conn):
     promised = {(each["name"], code) for each in rows(conn, query) for code in SQLSTATE.findall(each["comment"] or "")}
     tested = {(function, code) for function, cases in CASES.items() for code in cases}
     tested |= {(function, "55P03") for function in LOCK_CASES} | INDEX_CASES | COPY_CASES | ISOLATION_CASES
-    tested |= VECTOR_CASES | TRIGGER_CASES
+    tested |= VECTOR_CASES | TRIGGER_CASES | TYPE_KEY_CASES
     assert sorted(promised - NOT_PROMISED - tested) == []
 
 

@@ -23,6 +23,13 @@ a [stand-in](tables.md).
   An `id` listed here needs a default, and `aa_import_row.status` must default to `pending`.
 - Types of one category are interchangeable, such as `int` and `bigint`, or `text` and `varchar`. An enum, `uuid`,
   `jsonb` and `tsvector` must match exactly. An enum may have more labels.
+- `aa_email_suppression.address` must be in lower case. An address with capitals is suppressed only in that exact
+  spelling. `migrate` and `doctor` look for capitals in up to a million addresses, and warn;
+  [a view](../built-in-jobs/platform-recipes.md#suppressed-addresses-with-capitals) is the remedy.
+- An email whose row in `aa_email_log` has `sent_at` is never sent again, whatever its status. A status that you set
+  while we are sending is kept. Set `sent_at` with a status such as `delivered`, in case our runner dies before it can.
+- `ddm_entity_type.type_key` must be [unique](../built-in-jobs/platform-recipes.md#types-for-each-tenant). A reindex,
+  file import or GIN build refuses a key that several types have, with `MJ005`.
 - The privileges are those of `mdm_owner`, or of the installing login after `--no-roles`. The installer grants them if
   it may.
 - A stand-in's foreign key needs a real table with a unique `id`, and the privilege `references` for `mdm_platform`.

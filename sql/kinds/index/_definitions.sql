@@ -77,7 +77,7 @@ $$;
 
 -- Returns the name and definition of an entity type's GIN index. The definition is NULL if it should have none.
 -- The type is looked up by its key, because the index is named after that. The definition is written as pg_get_indexdef
--- prints it.
+-- prints it. Errors: MJ005 the index is wanted, and several types have the key.
 create or replace function mdm._gin_index(p_type_key text, out index_name text, out definition text)
 returns record
 language plpgsql
@@ -86,19 +86,12 @@ parallel safe
 -- mdm._index_ddl compares the definition as text.
 set quote_all_identifiers = off
 as $$
-declare
-  v_type_id uuid;
 begin
   index_name := mdm._gin_index_name(p_type_key);
-  select t.id
-  into v_type_id
-  from mdm.ddm_entity_type t
-  where t.type_key = p_type_key
-    and t.is_external_source_target;
-  if found then
+  if exists (select from mdm.ddm_entity_type t where t.type_key = p_type_key and t.is_external_source_target) then
     definition := format(
       'CREATE INDEX %I ON mdm.ddm_entity USING gin (attributes jsonb_path_ops) WHERE (entity_type_id = %L::uuid)',
-      index_name, v_type_id);
+      index_name, mdm._find_entity_type(p_type_key));
   end if;
 end
 $$;

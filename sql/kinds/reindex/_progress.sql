@@ -49,11 +49,8 @@ begin
       format('entity_type: %s', left((p_payload -> 'entity_type')::text, 200)),
       'Pass {"entity_type": "<type_key>"}, or {} for all types of the tenant.');
   end if;
-  select t.id
-  into v_type_id
-  from mdm.ddm_entity_type t
-  where t.type_key = v_key;
-  if not found then
+  v_type_id := mdm._find_entity_type(v_key);
+  if v_type_id is null then
     perform mdm._refuse('MJ005', format('entity type %s does not exist', left(v_key, 200)), null,
       'Register it in mdm.ddm_entity_type, or correct entity_type in the payload.');
   end if;

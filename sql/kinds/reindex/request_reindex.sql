@@ -36,4 +36,4 @@ $$;
 comment on function mdm.request_reindex(uuid, text, uuid) is
   'Enqueues a reindex of a tenant and entity type (NULL: all) in the caller''s transaction, and returns the job id. '
   'Requests with the same scope run one pass at a time, and merge into one job that waits. Errors: MJ005 unknown type '
-  'or tenant, MJ003 kind disabled, MJ007 tenant not allowed for this login.';
+  'or tenant, or a key that several types have, MJ003 kind disabled, MJ007 tenant not allowed for this login.';

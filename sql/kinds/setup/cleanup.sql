@@ -2,3 +2,4 @@
 \ir compat/drop_obsolete.sql
 \ir indexes.sql
 \ir update_triggers.sql
+\ir capitals.sql

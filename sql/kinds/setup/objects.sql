@@ -69,6 +69,7 @@ set mdm.objects_of_kinds = '
   routine _entity_writers 1 uuid;
   routine _find_abandonment 2 aa_import timestamptz;
   routine _find_entities 3 uuid uuid _text;
+  routine _find_entity_type 1 text;
   routine _find_spellings 4 uuid uuid _text bool;
   routine _fold_boolean_word 1 text;
   routine _forget_deleted_imports 0;
@@ -174,6 +175,7 @@ set mdm.objects_of_kinds = '
   routine _without_repeated_failures 1 jsonb;
   routine attachment_to_scan 2 int8 int8;
   routine check_import 1 uuid;
+  routine check_suppression_list 0;
   routine check_webhook_endpoint 0;
   routine claim_deliveries 2 int8 int8 int4 int4;
   routine claim_webhooks 2 int8 int8 int4 int4;

@@ -9,6 +9,7 @@
 -- [common]
 \ir ../common/_input.sql
 \ir ../common/_data_types.sql
+\ir ../common/_entity_types.sql
 \ir ../common/_jobs.sql
 \ir ../common/_positions.sql
 \ir ../common/_dead_jobs.sql
@@ -22,6 +23,7 @@
 \ir ../email/record_email.sql
 \ir ../email/record_email_sent.sql
 \ir ../email/settle_emails.sql
+\ir ../email/check_suppression_list.sql
 
 -- [retention]
 \ir ../email/_purge_email_log.sql

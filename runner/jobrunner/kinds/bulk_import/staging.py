@@ -212,21 +212,30 @@ def open_upload(
     exact_keys: bool,
 ) -> Iterator[Upload]:
     """Look up the destination and check the whole file, without writing anything. Raises ImportFileError."""
-    # This query also opens the caller's transaction, so that later transaction() blocks are savepoints, not commits.
-    found = db.find_type(connection, entity_type)
+    # This query opens the caller's transaction, so that later transaction() blocks are savepoints, not commits.
+    connection.execute("select")
+    with _refused_as(ImportFileError, connection):
+        found = db.find_type(connection, entity_type)
     if found is None:
         raise UnknownType(f"unknown entity type {entity_type!r}: use a type_key of mdm.ddm_entity_type")
     type_id, attributes = found
-    try:
-        with connection.transaction():
-            tenant_id = db.find_tenant(connection, str(tenant))
-    except psycopg.Error as error:
-        if error.sqlstate != BAD_ARGUMENT:
-            raise
-        raise UnknownTenant(f"{error.diag.message_primary}: {error.diag.message_hint}") from None
+    with _refused_as(UnknownTenant, connection):
+        tenant_id = db.find_tenant(connection, str(tenant))
     name = os.path.basename(file) if isinstance(file, str | os.PathLike) else ""
     matcher = ColumnMatcher(attributes, key, options)
     with open_table(file, matcher, options) as table:
         reader = Reader(table, matcher, options, merge=merge)
         has_exact_keys = exact_keys or bool((table.recorded or {}).get("exact_keys"))
         yield Upload(connection, tenant_id, type_id, name, reader, has_exact_keys)
+
+
+@contextmanager
+def _refused_as(error_type: type[ImportFileError], connection: psycopg.Connection[Any]) -> Iterator[None]:
+    """Raise `error_type` if the database refuses an argument, and keep the caller's transaction usable."""
+    try:
+        with connection.transaction():
+            yield
+    except psycopg.Error as error:
+        if error.sqlstate != BAD_ARGUMENT:
+            raise
+        raise error_type(f"{error.diag.message_primary}: {error.diag.message_hint}") from None

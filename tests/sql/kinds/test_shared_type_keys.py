@@ -1,0 +1,51 @@
+"""Where two entity types have one key, whatever looks a type up by that key refuses."""
+
+from __future__ import annotations
+
+import pytest
+
+from factories.entities import make_type
+from factories.jobs import call, claim_one, enqueue, refused, rows, value
+from jobrunner.kinds.bulk_import import ImportFileError, import_file
+
+AMBIGUOUS = "2 entity types have the key city"
+
+
+@pytest.fixture
+def platform(conn, tenant):
+    """A transaction in which a reindex was requested before its key got a second type."""
+    make_type(conn, "city")
+    call(conn, "request_reindex", tenant_id=tenant, entity_type="city")
+    enqueue(conn, "gin_backfill", payload={"type_key": "city"})
+    with conn.transaction(force_rollback=True):
+        conn.execute("alter table mdm.ddm_entity_type drop constraint ddm_entity_type_type_key_key")
+        make_type(conn, "city")
+        yield conn
+
+
+def test_reindex_refuses_a_shared_key(platform, tenant):
+    claimed = claim_one(platform, "reindex")
+    with refused("MJ005", match=AMBIGUOUS), platform.transaction():
+        call(platform, "reindex_chunk", job_id=claimed["id"], lease_no=claimed["lease_no"])
+    with refused("MJ005", match=AMBIGUOUS), platform.transaction():
+        call(platform, "request_reindex", tenant_id=tenant, entity_type="city")
+    assert call(platform, "request_reindex", tenant_id=tenant)
+    assert rows(platform, "select * from mdm.v_reindex_progress") == []
+
+
+def test_gin_build_refuses_a_shared_key_but_a_drop_and_maintenance_do_not(platform):
+    claimed = claim_one(platform, "gin_backfill")
+    lease = {"job_id": claimed["id"], "lease_no": claimed["lease_no"]}
+    assert call(platform, "sync_index", **lease) == []
+    platform.execute("update mdm.ddm_entity_type set is_external_source_target = true, gin_index_status = 'building'")
+    with refused("MJ005", match=AMBIGUOUS), platform.transaction():
+        call(platform, "sync_index", **lease)
+    assert value(platform, "select mdm.settle_index_status()") == 0
+
+
+def test_import_refuses_a_shared_key_and_keeps_the_transaction(platform, tenant, tmp_path):
+    file = tmp_path / "cities.csv"
+    file.write_text("code\nBER\n", encoding="utf-8")
+    with pytest.raises(ImportFileError, match=f"{AMBIGUOUS}: Make type_key unique"):
+        import_file(platform, file, tenant=tenant, entity_type="city", key="code")
+    assert value(platform, "select count(*) from mdm.aa_import") == 0
