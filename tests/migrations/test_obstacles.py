@@ -22,7 +22,7 @@ do $$ begin create role acme nologin; exception when duplicate_object then null;
 create schema mdm authorization acme;
 set role acme;
 """
-# SQL can remove all of these.
+# The printed SQL removes all of these, except those that DECISIONS removes.
 CURABLE = """
 create type mdm.job_status as enum ('queued', 'over');
 create table mdm.aa_job (id bigint generated always as identity primary key, status mdm.job_status);
@@ -44,7 +44,8 @@ create table mdm.aa_audit_log (
   tenant_id uuid not null, object_type text, object_id text, payload jsonb);
 create type mdm.email_status as enum ('sent', 'failed', 'suppressed');
 create table mdm.aa_email_log (
-  id bigserial, tenant_id uuid, job_id bigint, recipient text, subject text, status mdm.email_status, provider text,
+  id uuid default gen_random_uuid(),
+  tenant_id uuid, job_id bigint, recipient text, subject text, status mdm.email_status, provider text,
   provider_message_id text, error text, unknown_sends int, sent_at timestamptz);
 create table mdm.ddm_entity_type (id uuid primary key, type_key text, is_external_source_target boolean);
 create table mdm.ddm_entity (
@@ -52,6 +53,11 @@ create table mdm.ddm_entity (
   search_vector tsvector, updated_at timestamptz, created_by uuid not null, deleted_at timestamptz);
 create unique index on mdm.ddm_entity (tenant_id, entity_type_id, entity_key) where deleted_at is null;
 create table mdm.blocked_address (address text);
+"""
+DECISIONS = """
+alter table mdm.aa_audit_log alter column tenant_id drop not null;
+alter table mdm.ddm_entity alter column created_by set default gen_random_uuid();
+create unique index on mdm.ddm_entity (tenant_id, entity_type_id, entity_key);
 """
 CURABLE_BY_HEADING = {
     "The engine": [
@@ -170,6 +176,12 @@ def test_first_installation_lists_everything_and_its_sql_clears_the_way(pg_serve
 
     for statement in sql_in(reports[0]):
         conn.execute(statement)
+    left = refusal(schema.check, empty_dsn)
+    assert "has 3 obstacles" in left
+    assert 'See "Soft deletion"' in left
+    assert re.findall(r".*drop not null;", left) == [f"  -- {DECISIONS.splitlines()[1]}"]
+    assert sql_in(left) == []
+    conn.execute(DECISIONS)
     schema.migrate(empty_dsn)
     assert actions(conn, enqueue(conn, "reindex")) == ["job_enqueued"]
     assert value(conn, "select status from mdm.platform_aa_job") == "queued"
@@ -196,7 +208,7 @@ def test_obstacles_that_need_a_decision_get_no_sql(empty_dsn, connect):
         "(id, name, kind) select gen_random_uuid(), 'unknown', <kind> where not exists",
         "bulk_import: type mdm.import_status is not an enum",
         "bulk_import: Only a warning: column mdm.ddm_entity.version is mandatory",
-        "column mdm.aa_import_row.status is mandatory, but `jobrunner import` does not fill it. Give it a default.",
+        "column mdm.aa_import_row.status is mandatory, but `jobrunner import` does not fill it. Give it a default,",
         "email_send: mdm.aa_tenant is not a table, so the stand-in for mdm.aa_email_log cannot have a foreign key",
         "outbox_dispatch: column mdm.aa_outbox_event.id is uuid instead of bigint",
         "outbox_dispatch: column mdm.aa_outbox_event.planned_at (timestamptz) is missing",
@@ -231,6 +243,30 @@ def test_installer_that_owns_nothing_hears_what_the_owner_must_run(own_server):
             (installer if statement.startswith("create role") else admin).execute(statement)
         schema.migrate(dsn)
         assert actions(installer, enqueue(installer, "reindex")) == ["job_enqueued"]
+
+
+def test_printed_sql_names_no_missing_column_and_repeats_no_failed_index(own_server):
+    dsn = hand_to_plain_owner(own_server.dsn(), attributes="createrole")
+    with psycopg.connect(own_server.dsn(), autocommit=True) as admin:
+        admin.execute(
+            f"""{ACME} grant usage, create on schema mdm to "Shop Owner" with grant option;
+            create table mdm.aa_principal (id uuid primary key, login text);
+            create table mdm.aa_email_log (recipient text);
+            create table mdm.ddm_entity (id uuid primary key, tenant_id uuid, entity_type_id uuid, code text);
+            create table mdm.ddm_entity_type (id uuid unique deferrable);
+            create table mdm.aa_tenant as select md5('same')::uuid as id from generate_series(1, 2);
+            reset role"""
+        )
+        with pytest.raises(psycopg.errors.UniqueViolation):
+            admin.execute("create unique index concurrently on mdm.aa_tenant (id)")
+        report = refusal(schema.check, dsn)
+        for statement in sql_in(report):
+            admin.execute(statement)
+    assert re.findall(r"create unique index concurrently on (\S+)", report) == ["mdm.aa_email_log"]
+    assert re.findall(r"grant (update.*) on mdm.ddm_entity ", report) == ["update (search_vector)"]
+    assert 'needs the missing columns first. See "Columns with other names"' in report
+    assert "must not be deferrable" in report
+    assert "aa_tenant_id_idx has not finished" in report
 
 
 def test_without_roles_the_logins_own_objects_are_not_taken_for_ours(owner_dsn, connect, caplog):

@@ -11,8 +11,11 @@ begin
         format('column mdm.%s.%s ', c.relname, n.name),
         case when a.attname is null then format('(%s) is missing', n.type_name)
           else format('is %s instead of %s', format_type(a.atttypid, null), n.type_name) end,
-        ', and is needed only for ' || (e ->> 'optional'), '.') as problem,
-      case when a.attname is null and n.default_value is not null and c.relkind in ('r', 'p') then
+        ', and is needed only for ' || (e ->> 'optional'), '.',
+        case when a.attname is null and not f.can_add then ' See "Columns with other names" in the manual.' end
+      ) as problem,
+      case when f.can_add then format('%s.%s', c.relname, n.name) end as adds,
+      case when f.can_add then
         array(
           select format('create type mdm.%I as enum (%s);', t ->> 'type',
             array_to_string(array(select quote_literal(l) from jsonb_array_elements_text(t -> 'labels') l), ', '))
@@ -30,6 +33,8 @@ begin
         nullif(split_part(d, ' = ', 2), '')
       from jsonb_array_elements_text(e -> 'columns') d) n (name, type, type_name, default_value)
     left join pg_catalog.pg_attribute a on a.attrelid = c.oid and a.attname = n.name and not a.attisdropped
+    cross join lateral (
+      select a.attname is null and n.default_value is not null and c.relkind in ('r', 'p')) f (can_add)
     left join pg_catalog.pg_type h on h.oid = a.atttypid
     left join pg_catalog.pg_type b on b.oid = coalesce(nullif(h.typbasetype, 0), h.oid)
     left join pg_catalog.pg_type w
@@ -49,16 +54,16 @@ begin
     select e -> 'kinds' as kinds,
       format('column mdm.%s.%I %s', c.relname, a.attname, case
         when f.is_generated then format('is generated, but %s writes it. Make it an ordinary column.', f.writer)
-        when f.gets_null then format('is NOT NULL, but %s stores NULL in it.', f.writer)
+        when f.gets_null then format('is NOT NULL, but %s stores NULL in it. Decide whether to allow that.',
+          f.writer)
         else format('is mandatory, but %s does not fill it. %s', f.writer, case
           when f.has_trigger then 'Unless a trigger does, give it a default.'
-          when f.needs_value then 'Give it a default.'
-          else 'Give it a default, or allow NULL.' end)
+          else 'Give it a default, or fill it with a trigger.' end)
       end) as problem,
       case
         when f.is_generated or f.has_trigger or c.relkind not in ('r', 'p') or t.typnotnull then null
-        when not f.needs_value
-          then array[format('alter table mdm.%I alter column %I drop not null;', c.relname, a.attname)]
+        when f.gets_null
+          then array[format('-- alter table mdm.%I alter column %I drop not null;', c.relname, a.attname)]
         when a.atttypid = 'uuid'::regtype and a.attname = 'id'
           then array[format('alter table mdm.%I alter column id set default gen_random_uuid();', c.relname)]
       end as cure,
@@ -80,17 +85,7 @@ begin
           from pg_catalog.pg_trigger g
           join pg_catalog.pg_proc p on p.oid = g.tgfoid
           where g.tgrelid = c.oid and g.tgtype & 7 = 7 and g.tgenabled in ('O', 'A')
-            and strpos(lower(p.prosrc || encode(g.tgargs, 'escape')), lower(a.attname)) > 0) as has_trigger,
-        -- A row without a key or status would be accepted, and then never be found.
-        a.attname in ('id', 'status') and exists (
-          select
-          from jsonb_array_elements(current_setting('mdm.contract')::jsonb) n
-          cross join lateral jsonb_array_elements_text(n -> 'columns') d
-          where n -> 'table' = e -> 'table' and split_part(d, ' ', 1) = a.attname)
-        or exists (
-          select
-          from pg_catalog.pg_index i
-          where i.indrelid = c.oid and i.indisprimary and a.attnum = any (i.indkey)) as needs_value) f
+            and strpos(lower(p.prosrc || encode(g.tgargs, 'escape')), lower(a.attname)) > 0) as has_trigger) f
     where e ? 'table'
       and (f.is_generated or ((a.attnotnull or t.typnotnull) and (f.gets_null or f.is_left_out)))) o;
 end

@@ -11,6 +11,8 @@ begin
     or '0006_seed' = any (current_setting('mdm.applied')::text[])
     or current_setting('mdm.adopting') <> ''
     or current_setting('transaction_read_only')::boolean
+    -- columns.sql has reported these, and the printed insert would fail without them.
+    or (select count(*) from pg_catalog.pg_attribute a where a.attrelid = c_table and a.attname in ('id', 'name')) < 2
   then
     return;
   end if;

@@ -3,17 +3,27 @@ do $$
 declare
   c_owner constant name := current_setting('mdm.owner');
   c_uses_roles constant boolean := to_regprocedure('mdm._no_roles()') is null;
+  c_is_doctor constant boolean := current_setting('mdm.is_doctor', true) is not distinct from 'on';
 begin
   perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || coalesce(jsonb_agg(o), '[]'))::text,
     true)
   from (
     with on_table as (
       select e -> 'kinds' as kinds, c_owner as role, (e ->> 'oid')::oid as relation, p.privilege,
-        case p.privilege when 'update' then array(select jsonb_array_elements_text(e -> 'update')) else '{}' end
-          as columns
+        case p.privilege when 'update' then u.columns else '{}' end as columns
       from jsonb_array_elements(current_setting('mdm.platform')::jsonb) e
       join unnest('{select, insert, update, delete}'::text[]) p (privilege) on p.privilege = 'select' or e ? p.privilege
+      -- A grant on a missing column would fail.
+      cross join lateral (
+        select array(
+          select n.name
+          from jsonb_array_elements_text(e -> 'update') n (name)
+          where exists (
+              select from pg_catalog.pg_attribute a where a.attrelid = (e ->> 'oid')::oid and a.attname = n.name)
+            or current_setting('mdm.obstacles')::jsonb
+              @> jsonb_build_array(jsonb_build_object('adds', format('%s.%s', e ->> 'table', n.name))))) u (columns)
       where e ? 'table' and not e ? 'optional' and not (e -> 'is_stand_in')::boolean
+        and (p.privilege <> 'update' or e -> 'update' = '[]' or u.columns <> '{}')
       union all
       select e -> 'kinds', case when c_uses_roles then 'mdm_platform' else c_owner end, to_regclass('mdm.' || r.name),
         'references', '{}'
@@ -30,7 +40,8 @@ begin
         select
         from (
           values (to_regrole(quote_ident(t.role))::oid, t.privilege),
-            (to_regrole(quote_ident(current_user)), t.privilege || ' with grant option')) h (role, privilege)
+            (case when not c_is_doctor then to_regrole(quote_ident(current_user)) end,
+              t.privilege || ' with grant option')) h (role, privilege)
         where has_table_privilege(h.role, c.oid, h.privilege)
           or (
             select bool_and(coalesce(has_column_privilege(h.role, c.oid, a.attnum, h.privilege), false))
@@ -58,8 +69,10 @@ begin
       from lacking l
       group by l.kinds, l.object, l.owner, l.privilege)
     select s.kinds,
-      format('%s belongs to %s, and %I may not grant the privileges on it that mdm jobs needs.',
-        s.object, s.owner::regrole, current_user) as problem,
+      case when c_is_doctor then format('mdm jobs lacks privileges on %s.', s.object)
+        else format('%s belongs to %s, and %I may not grant the privileges on it that mdm jobs needs.',
+          s.object, s.owner::regrole, current_user)
+      end as problem,
       array_agg(s.text order by s.text) as cure, 'always' as stops
     from statement s
     group by s.kinds, s.object, s.owner

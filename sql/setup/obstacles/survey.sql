@@ -3,10 +3,14 @@
 -- Each check in this folder appends to the JSON array mdm.obstacles, and report.sql shows them together:
 --   kinds    the built-in kinds that it affects: NULL for the engine, and an empty array for all of them
 --   problem  what is wrong, with the remedy
---   cure     statements that remove it without loss, or NULL. They are printed, and never run
+--   cure     statements that remove it without loss, or NULL. They are printed, and never run. They must work as
+--            printed, and one that would take a rule away from the platform is a comment
+--   adds     the column that the cure adds, as table.column. Later cures may name it
 --   stops    always; installation, if an upgrade only warns because earlier releases accepted it; or never
 -- `jobrunner migrate --check` runs these files too, possibly on a standby, so they must not write or use temporary
 -- routines. Our roles may not exist then.
+-- `jobrunner doctor` runs some of them with mdm.is_doctor on. Its login may read only the catalogs, and will not add
+-- the labels and grants that an installer would.
 do $$
 declare
   c_owner constant name := coalesce(
@@ -19,7 +23,9 @@ declare
     where c.oid = to_regclass('mdm.aa_job') and current_setting('mdm.adopting') <> '');
   v_applied text[] := '{}';
 begin
-  if to_regclass('mdm.aa_schema_migration') is not null then
+  if to_regclass('mdm.aa_schema_migration') is not null
+    and current_setting('mdm.is_doctor', true) is distinct from 'on'
+  then
     v_applied := array(select m.id from mdm.aa_schema_migration m);
   end if;
   perform set_config('mdm.obstacles', '[]', true),

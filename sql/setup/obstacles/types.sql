@@ -25,7 +25,8 @@ begin
         from jsonb_array_elements_text(e -> 'labels') l
         where not exists (select from pg_catalog.pg_enum n where n.enumtypid = t.oid and n.enumlabel = l))) m (labels)
     cross join lateral (
-      select e ? 'added_by' and e ->> 'added_by' <> all (current_setting('mdm.applied')::text[])) a (is_ours_to_add)
+      select e ? 'added_by' and e ->> 'added_by' <> all (current_setting('mdm.applied')::text[])
+        and current_setting('mdm.is_doctor', true) is distinct from 'on') a (is_ours_to_add)
     where e ? 'type'
       and cardinality(m.labels) > 0
       and not (t.typtype = 'e' and a.is_ours_to_add
