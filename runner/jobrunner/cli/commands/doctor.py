@@ -28,7 +28,7 @@ from jobrunner.errors import JobrunnerError, SchemaError
 from jobrunner.formatting import duration
 from jobrunner.launcher import reworded
 from jobrunner.schema.objects import LOST_REMEDY, lost_relations, missing_objects, routine_names
-from jobrunner.schema.policies import find_hidden_rows
+from jobrunner.schema.obstacles import find_hidden_rows, find_obstacles
 
 OK, SKIPPED, WARN, FAIL = "ok", "skipped", "warn", "fail"
 OLDEST_SERVER: Final = 150000
@@ -252,6 +252,40 @@ def policies(session: Session) -> Iterator[Finding]:
         yield Finding("policies", FAIL, found, f"have the owner of the table run: {statement}")
 
 
+def contract(session: Session) -> Iterator[Finding]:
+    """Check that the platform's tables still fit. An obstacle fails if it concerns unfinished or dead jobs."""
+    obstacles = find_obstacles(session.connection())
+    if not obstacles:
+        return
+    in_use: set[str] = set()
+    try:
+        in_use = {kind for (kind,) in session.run(inspect.kinds_in_use())}
+    except psycopg.Error as error:  # the obstacle itself may be the cause
+        found = f"not checked whether jobs are affected: {first_line(error)}"
+        yield Finding("contract", WARN, found, "remove the obstacles, or use a login with mdm_monitor")
+    for obstacle in obstacles:
+        affected = in_use.intersection(obstacle.kinds) if obstacle.kinds else in_use
+        found = f"{', '.join(obstacle.kinds) or 'the engine'}: {obstacle.problem}"
+        remedy = 'undo the change, or see "The contract with a platform" in the manual'
+        if obstacle.cure:
+            remedy = f"undo the change, or have the owner review and run: {' '.join(obstacle.cure)}"
+        yield Finding("contract", FAIL if affected else WARN, found, remedy)
+
+
+def suppression_list(session: Session) -> Iterator[Finding]:
+    """Check that a platform's suppression list is in lower case."""
+    if not bookkeeping.has_kinds(session.connection()):
+        return
+    try:
+        findings = session.run(inspect.suppression_list())
+    except psycopg.Error as error:
+        remedy = "follow the remedies of the other checks, or use a login with mdm_monitor"
+        yield Finding("suppression list", SKIPPED, f"not checked: {first_line(error)}", remedy)
+        return
+    for found, advice in findings:
+        yield Finding("suppression list", WARN if advice else OK, found, advice)
+
+
 # -- maintenance
 
 
@@ -394,6 +428,8 @@ CHECKS: Final[dict[str, Callable[[Session], Iterator[Finding]]]] = {
     "grants": grants,
     "isolation": isolation,
     "policies": policies,
+    "contract": contract,
+    "suppression list": suppression_list,
     "upkeep": upkeep,
     "early recovery": early_recovery,
     "pg_cron": cron,

@@ -63,6 +63,24 @@ def slow_recoveries(*, early: bool) -> Call[Rows]:
     )
 
 
+def kinds_in_use() -> Call[Rows]:
+    """Return the kinds that have unfinished or dead jobs."""
+    return Call(
+        """select k.job_kind
+           from mdm.v_job_counts k
+           where exists (
+             select
+             from unnest(array['due', 'later', 'running', 'dlq']) p (place)
+             where mdm.count_jobs(k.job_kind, p.place, 1) > 0)""",
+        list,
+    )
+
+
+def suppression_list() -> Call[Rows]:
+    """Return what the search for capitals in the suppression list has found, with its remedy."""
+    return Call("select c.finding, c.remedy from mdm.check_suppression_list() c", list)
+
+
 def roles() -> Call[Rows]:
     """Return the roles of the package: the name, whether the server has it, and whether the login has its rights."""
     return Call(

@@ -1,0 +1,88 @@
+"""`jobrunner doctor` after a platform has changed its own tables."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from factories.jobs import claim_one, enqueue, make_tenant
+from incli import run
+from installed import bind_to_tenant, try_install
+
+pytestmark = pytest.mark.slow
+
+TABLES = ("aa_email_log", "aa_email_suppression", "aa_import", "aa_principal", "aa_tenant")
+LOGINS = ("postgres", "test_mdm_monitor", "test_mdm_admin", "test_mdm_worker")
+
+
+@pytest.fixture
+def platform(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    for table in TABLES:
+        conn.execute(f"alter table mdm.{table} owner to current_user")
+    return conn
+
+
+def found_by(check, dsn, user="test_mdm_monitor"):
+    """Return the state and text of each finding of one check, in a session that cannot write."""
+    read_only = make_conninfo(dsn, user=user, options="-c default_transaction_read_only=on")
+    _, out, log = run(read_only, "doctor", "--json")
+    assert out, log
+    return [f"{each['state']} {each['found']}" for each in json.loads(out) if each["check"] == check]
+
+
+def test_obstacle_fails_only_while_its_kind_has_unfinished_or_dead_jobs(platform, fresh_dsn):
+    platform.execute(
+        """alter table mdm.aa_import drop column file_name;
+           alter type mdm.audit_action rename value 'email_suppressed' to 'optional';
+           alter table mdm.aa_email_log rename column subject to title"""
+    )
+    enqueue(platform, "reindex")
+    [warning] = found_by("contract", fresh_dsn)
+    assert warning.startswith("warn email_send: column mdm.aa_email_log.subject (text) is missing")
+    failure = warning.replace("warn", "fail", 1)
+
+    enqueue(platform, "email_send", tenant_id=make_tenant(platform), max_attempts=1)
+    for login in LOGINS:
+        assert found_by("contract", fresh_dsn, login) == [failure]
+    assert warning in found_by("contract", fresh_dsn, "test_mdm_producer")
+    claimed = claim_one(platform, "email_send")
+    platform.execute("select mdm.fail_job(%s, %s, 'no subject')", [claimed["id"], claimed["lease_no"]])
+    assert found_by("contract", fresh_dsn) == [failure]
+
+
+def test_lost_label_and_grant_are_found_even_by_a_login_that_could_restore_them(platform, fresh_dsn):
+    platform.execute(
+        """alter type mdm.audit_action rename value 'email_sent' to 'mailed';
+           revoke insert on mdm.aa_email_log from mdm_owner"""
+    )
+    for login in LOGINS[:2]:
+        assert found_by("contract", fresh_dsn, login) == [
+            "warn email_send: enum mdm.audit_action lacks email_sent.",
+            "warn email_send: mdm jobs lacks privileges on mdm.aa_email_log.",
+        ]
+
+
+def test_obstacle_that_breaks_other_checks_is_still_named(platform, fresh_dsn):
+    enqueue(platform, "reindex")
+    for column in ("aa_email_suppression.address", "aa_tenant.metadata", "aa_principal.role_name"):
+        platform.execute("alter table mdm.{} rename column {} to other".format(*column.split(".")))
+        assert f"column mdm.{column} " in "".join(found_by("contract", fresh_dsn))
+
+
+def test_doctor_and_migrate_warn_of_capitals_in_the_suppression_list(pg_server, platform, fresh_dsn):
+    platform.execute("alter table mdm.aa_email_suppression drop constraint aa_email_suppression_address_check")
+    insert = "insert into mdm.aa_email_suppression (tenant_id, address) values (%s, %s)"
+    platform.execute(insert, [None, "bo@example.org"])
+    assert found_by("suppression list", fresh_dsn) == []
+    platform.execute(insert, [make_tenant(platform), "Ada@example.org"])
+    for login in LOGINS:
+        [found] = found_by("suppression list", fresh_dsn, login)
+        assert found.startswith("warn mdm.aa_email_suppression holds addresses with capitals")
+    code, log = try_install(pg_server.server, fresh_dsn, "install.sql")
+    assert code == 0
+    assert "Suppressed addresses with capitals" in log
+    bind_to_tenant(platform, "test_mdm_monitor", make_tenant(platform))
+    assert found_by("suppression list", fresh_dsn) == []
