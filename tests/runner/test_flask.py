@@ -4,9 +4,9 @@ from contextlib import nullcontext
 from contextvars import ContextVar
 
 import pytest
-from flask import Flask, current_app, has_app_context
+from flask import Flask, current_app, g, has_app_context
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import NullPool
+from sqlalchemy import NullPool, event, text
 from sqlalchemy.exc import IntegrityError
 
 from factories.jobs import make_kind, value
@@ -18,7 +18,7 @@ customer = ContextVar("customer", default="nobody")
 
 
 class Shop:
-    """Its handler notes the application, session and customer that it gets."""
+    """Its handler notes the application, `g` and customer that it gets."""
 
     def __init__(self, dsn, is_async):
         self.db = SQLAlchemy(engine_options={"poolclass": NullPool})
@@ -33,7 +33,7 @@ class Shop:
                 yield
 
         def look():
-            self.seen.append((current_app.name, self.db.session(), customer.get()))
+            self.seen.append((current_app.name, g._get_current_object(), customer.get()))
 
         async def look_async():
             look()
@@ -55,25 +55,25 @@ def shop(request, conn, dsn):
     customer.reset(token)
 
 
-def test_eager_job_gets_the_session_of_the_request_and_no_other_variable(shop):
+def test_eager_job_gets_the_context_of_the_request_and_no_other_variable(shop):
     with eager(), shop.app.test_request_context():
         shop.look.enqueue()
         shop.db.session.commit()
-        assert shop.seen == [("test", shop.db.session(), "nobody")]
+        assert shop.seen == [("test", g._get_current_object(), "nobody")]
 
 
 def test_due_jobs_run_on_the_application_of_the_test(shop):
     with shop.app.app_context():
         shop.jobs.enqueue_many([shop.look.new()] * 2)
         run_due(shop.db.session, shop.jobs)
-        assert shop.seen == [("test", shop.db.session(), "nobody")] * 2
+        assert shop.seen == [("test", g._get_current_object(), "nobody")] * 2
 
 
 def test_called_handler_runs_on_the_application_of_the_test(dsn):
     shop = Shop(dsn, is_async=False)
     with shop.app.app_context():
         call(shop.look, {})
-        assert shop.seen == [("test", shop.db.session(), "nobody")]
+        assert shop.seen == [("test", g._get_current_object(), "nobody")]
 
 
 @pytest.fixture
@@ -90,6 +90,8 @@ def bank(conn, dsn):
 
     with bank.app.test_request_context():
         db.create_all()
+        bank.Account = Account
+        bank.load = lambda: db.session.get(Account, 1)
         bank.account = Account(id=1, points=0)
         db.session.add(bank.account)
         yield bank
@@ -110,7 +112,7 @@ def points_after(bank, conn, handler, transaction=None):
 @pytest.mark.parametrize("before_failing", ["connection", "flush", "rollback", "begin_nested"])
 def test_failed_attempt_loses_its_writes(bank, conn, before_failing, holder):
     def grant(job, ctx):
-        bank.account.points += 10
+        bank.load().points += 10
         if job.attempts == 1:
             getattr(bank.db.session, before_failing)()
             raise ConnectionError
@@ -124,7 +126,7 @@ def test_failed_attempt_loses_its_writes(bank, conn, before_failing, holder):
 
 def test_rollback_after_a_refused_commit_keeps_the_job_and_the_writes_of_the_request(bank, conn):
     def grant():
-        bank.account.points = None
+        bank.load().points = None
         with pytest.raises(IntegrityError):
             bank.db.session.commit()
         bank.db.session.rollback()
@@ -134,9 +136,9 @@ def test_rollback_after_a_refused_commit_keeps_the_job_and_the_writes_of_the_req
 
 def test_forgotten_commit_loses_only_the_writes_of_the_session(bank, conn):
     def grant(ctx):
-        bank.account.points += 1
+        bank.load().points += 1
         bank.db.session.commit()
-        bank.account.points += 10
+        bank.load().points += 10
         bank.look.enqueue()
         ctx.write("update account set points = points + 100")
 
@@ -158,7 +160,7 @@ def test_chunks_outlast_a_failed_attempt(bank, conn):
 def test_error_from_run_due_discards_the_writes_of_the_handler(bank):
     @bank.jobs.handler("grant")
     def grant():
-        bank.account.points += 10
+        bank.load().points += 10
         raise ConnectionError
 
     grant.enqueue()
@@ -166,3 +168,106 @@ def test_error_from_run_due_discards_the_writes_of_the_handler(bank):
         run_due(bank.db.session, bank.jobs)
     bank.db.session.commit()
     assert bank.account.points == 0
+
+
+@pytest.fixture
+def grant(bank):
+    @bank.jobs.handler("grant")
+    def grant():
+        with bank.db.session.begin():
+            bank.load().points += 10
+        bank.db.session.remove()
+
+    return grant
+
+
+def test_commit_of_a_due_job_reaches_the_test_and_other_connections(bank, conn, grant):
+    grant.enqueue()
+    run_due(bank.db.session, bank.jobs)
+    assert bank.account.points == 10
+    assert value(conn, "select points from account") == 10
+    assert value(conn, "select status::text from mdm.aa_job") == "done"
+
+
+def test_due_job_runs_on_the_connection_of_the_session(bank, grant):
+    grant.enqueue()
+    run_due(bank.db.session.connection(), bank.jobs)
+    assert bank.account.points == 10
+    bank.db.session.rollback()
+
+
+def test_due_job_runs_inside_a_block_of_the_test(bank, conn, grant):
+    bank.db.session.commit()
+    with bank.db.session.begin():
+        grant.enqueue()
+        run_due(bank.db.session, bank.jobs)
+    assert value(conn, "select points from account") == 10
+
+
+def test_view_can_roll_back_after_an_eager_job(bank, conn, grant):
+    @bank.app.post("/")
+    def view():
+        grant.enqueue()
+        points = bank.account.points
+        bank.db.session.rollback()
+        return str(points)
+
+    with eager():
+        assert bank.app.test_client().post("/").text == "10"
+    assert value(conn, "select count(*) from account") == 0
+
+
+@pytest.mark.parametrize("holder", ["session", "other connection"])
+def test_eager_job_of_a_test_needs_no_further_commit(bank, conn, grant, holder):
+    with eager():
+        grant.enqueue(bank.db.session if holder == "session" else conn)
+    assert value(conn, "select points from account") == 10
+
+
+def test_fixture_that_rolls_back_its_connection_undoes_the_commits_of_handlers(bank, conn, grant, monkeypatch):
+    bank.db.session.commit()
+    with bank.db.engine.connect() as connection, connection.begin() as outer, monkeypatch.context() as patch:
+        patch.setitem(bank.db.engines, None, connection)
+        grant.enqueue()
+        run_due(bank.db.session, bank.jobs)
+        assert bank.account.points == 10
+        bank.db.session.close()
+        outer.rollback()
+    assert value(conn, "select points from account") == 0
+
+
+@pytest.mark.parametrize("holder", ["session", "other connection"])
+@pytest.mark.parametrize("moment", ["before_flush", "after_flush", "before_commit"])
+def test_enqueue_in_a_listener_keeps_the_rows_of_the_request(bank, conn, grant, moment, holder):
+    session = bank.db.session()
+    session.commit()
+    event.listen(session, moment, lambda *_: grant.enqueue(session if holder == "session" else conn), once=True)
+    session.add(bank.Account(id=2, points=2))
+    with eager():
+        session.commit()
+    assert value(conn, "select array_agg(points order by id) from account") == [10, 2]
+
+
+def test_listener_sees_the_new_rows_of_each_commit_once(bank, conn):
+    def grant():
+        bank.db.session.add(bank.Account(id=3, points=0))
+        bank.db.session.commit()
+
+    seen = []
+    event.listen(bank.db.session, "before_commit", lambda session: seen.append([each.id for each in session.new]))
+    with eager(), bank.db.session.no_autoflush:
+        bank.look.enqueue()
+        bank.db.session.commit()
+        bank.jobs.handler(grant).enqueue()
+    assert seen == [[1], [3]]
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_session_does_not_disturb_the_writes_of_ctx(bank, conn, commits):
+    def grant(ctx):
+        bank.db.session.execute(text("select"))
+        ctx.connection().execute("update account set points = points + 10")
+        if commits:
+            bank.db.session.commit()
+
+    assert points_after(bank, conn, grant) == 10

@@ -75,13 +75,6 @@ def expect_no_commit(transaction: Any) -> None:
         session.info[INFO_KEY].enqueues.clear()
 
 
-def warn_of_loss(session: Any, savepoint: Any) -> None:
-    """Warn of the enqueues in a savepoint that is about to be discarded for lack of a commit."""
-    if INFO_KEY in session.info:
-        for each in session.info[INFO_KEY].enqueues.pop(savepoint, ()):
-            each.site.warn(MESSAGE.format(each.what), UncommittedJobWarning)
-
-
 def _session_of(transaction: Any) -> Any:
     """Return the plain Session behind a scoped or asynchronous one, or None for anything else."""
     if "sqlalchemy.orm" not in sys.modules:

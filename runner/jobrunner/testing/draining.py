@@ -21,7 +21,7 @@ from jobrunner.middleware import original_error
 from jobrunner.payload.encoding import dump
 from jobrunner.testing.claimed import Claimed, ClaimedCall
 from jobrunner.testing.delays import SkippedDelays
-from jobrunner.testing.flask_session import handler_savepoint
+from jobrunner.testing.flask_session import flask_sessions
 from jobrunner.testing.lifespans import beside_resources, loop_of_resources, opened, opened_async
 from jobrunner.testing.variables import job_variables
 
@@ -75,13 +75,13 @@ class Drain:
     def _run(self, claimed: list[Claimed]) -> list[Job]:
         while claimed := claimed or self._claim_delayed():
             for call in self._calls(claimed + self._claim_rest_of_call(claimed[0].job)):
-                with handler_savepoint(call.has_lent_connection) as discard_uncommitted:
-                    job_variables().run(call.run, self._handlers[call.job.job_kind], self._wait_for)
-                    discard_uncommitted(call.outcome.verdict is Verdict.DONE)
+                with flask_sessions(call, self._transaction) as own_session:
+                    with own_session():
+                        job_variables().run(call.run, self._handlers[call.job.job_kind], self._wait_for)
                     with call.committing():
                         call.commit()
-                with self._explaining(call):
-                    list(self._end(call))
+                    with self._explaining(call):
+                        list(self._end(call))
             if self._has_lost_hook():
                 break
             claimed = self._claim()

@@ -1,112 +1,154 @@
-"""Separates a handler's writes from the test's, in the Flask-SQLAlchemy session that they share."""
+"""Gives a handler a Flask-SQLAlchemy session of its own, on the connections of the test's session."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from traceback import walk_stack
 from typing import Any
 from unittest.mock import patch
 
 from jobrunner.client.transaction import driver_connection
-from jobrunner.client.uncommitted import warn_of_loss
+from jobrunner.client.uncommitted import expect_no_commit
+from jobrunner.execution.outcome import Verdict
+from jobrunner.testing.claimed import ClaimedCall
+from jobrunner.testing.variables import in_eager_job
 
 
 @contextmanager
-def handler_savepoint(has_lent_connection: Callable[[], bool]) -> Iterator[Callable[[bool], None]]:
-    """Keep a handler's `db.session.rollback()` from undoing what came before it, such as its own job.
-
-    Yields a function that discards what the handler has not committed, as the end of its application context does in a
-    runner. Its argument says whether to warn of lost jobs.
-    """
-    session = _shared_session()
-    if session is None:
-        yield lambda warns: None
+def flask_sessions(call: ClaimedCall, transaction: Any) -> Iterator[Callable[[], AbstractContextManager[None]]]:
+    """Surround a call and the end of its jobs. Yields a function whose context manager surrounds the handler."""
+    scoped = _scoped_session()
+    if scoped is None:
+        yield nullcontext
         return
-    if not session.in_transaction():  # it holds neither the job nor a write of the test
-        try:
-            yield lambda warns: None
-        finally:
-            session.rollback()
-        return
-    savepoint = _Savepoint(session, has_lent_connection)
+    sessions = _Sessions(scoped, call, transaction)
+    call.caller.provide_transaction = sessions.transaction_for_ctx
     try:
-        with patch.multiple(session, commit=savepoint.commit, rollback=savepoint.roll_back):
-            yield savepoint.discard
-    except BaseException:
-        savepoint.discard(warns=False)
+        yield sessions.for_handler
+    except Exception:
+        with suppress(Exception):  # the handler's error is the one to report
+            sessions.publish_writes()
         raise
-    savepoint.release()
+    sessions.publish_writes()
 
 
-def _shared_session() -> Any:
-    """Return the current application's session, if it can have savepoints."""
+def _scoped_session() -> Any:
+    """Return `db.session` of the current application, or None."""
     if "flask_sqlalchemy" not in sys.modules or not sys.modules["flask"].has_app_context():
         return None
-    db = sys.modules["flask"].current_app.extensions.get("sqlalchemy")
-    engines = getattr(db, "engines", {})  # since Flask-SQLAlchemy 3.0
-    if None not in engines or any(each.dialect.name != "postgresql" for each in engines.values()):
-        return None
-    session = db.session() if callable(db.session) else db.session
-    if not isinstance(session, sys.modules["sqlalchemy.orm"].Session) or not session.is_active:
-        return None
-    is_autocommit = session.in_transaction() and getattr(driver_connection(session), "autocommit", False)
-    return None if is_autocommit else session
+    scoped = getattr(sys.modules["flask"].current_app.extensions.get("sqlalchemy"), "session", None)
+    return scoped if isinstance(scoped, sys.modules["sqlalchemy.orm"].scoped_session) else None
 
 
-class _Savepoint:
-    """Holds what the handler has written since its last commit or rollback.
+def _is_serving_request() -> bool:
+    """A request context does not show that: tests push one themselves, and pytest-flask does so for every test."""
+    return any(frame.f_code.co_name == "full_dispatch_request" for frame, _ in walk_stack(sys._getframe()))
 
-    Once `ctx.connection()` or `ctx.chunk()` has written into it too, it cannot be discarded.
+
+class _Sessions:
+    """The test's session and the handler's, whose transactions are savepoints in the test's transaction.
+
+    The application context stays the test's: the end of a second one would tear down what the test keeps in `g`.
     """
 
-    def __init__(self, session: Any, has_lent_connection: Callable[[], bool]) -> None:
-        self._session = session
-        self._has_lent_connection = has_lent_connection
-        self._commit_session = session.commit
-        self._roll_back_session = session.rollback
-        self._begin()
+    def __init__(self, scoped: Any, call: ClaimedCall, transaction: Any) -> None:
+        self._scoped = scoped
+        self._call = call
+        self._test = scoped()
+        self._transaction = self._test if transaction is scoped else transaction
+        self._shares = self._test.in_transaction() and self._test.is_active
+        self._outer_savepoints: dict[Any, Any] = {}  # by shared connection
+        self._patches = ExitStack()
+        self._has_used_database = False
+        self._has_committed = False
 
-    def commit(self) -> None:
-        self.release()
-        self._commit_session()
-        if not self._has_lent_connection():
-            self._begin()
+    @contextmanager
+    def for_handler(self) -> Iterator[None]:
+        """Replace `db.session`, and afterwards discard what the handler has not committed, as a runner does."""
+        own = self._scoped.session_factory()
+        own.join_transaction_mode = "create_savepoint"
+        get_bind = own.get_bind
+        own.get_bind = lambda *args, **kwargs: self._share(get_bind(*args, **kwargs))
+        sys.modules["sqlalchemy"].event.listen(own, "after_commit", self._note_commit)
+        with self._patches, self._as_current(own):
+            try:
+                yield
+            finally:
+                if self._call.outcome.verdict is not Verdict.DONE:
+                    expect_no_commit(own)
+                for connection in self._outer_savepoints:
+                    self._skip_beside_ctx(connection, "_rollback_to_savepoint_impl")
+                self._scoped.remove()
 
-    def roll_back(self) -> None:
-        if self._open_levels():
-            self._undo()
-            self._begin()
-        else:
-            self._roll_back_session()
+    def transaction_for_ctx(self) -> Any:
+        self._flush_at_first_use()
+        return self._transaction
 
-    def discard(self, warns: bool) -> None:
-        if self._has_lent_connection():
+    def publish_writes(self) -> None:
+        """Let the test's objects, and later requests, see what the handler has committed."""
+        if self._test._flushing or not self._test.is_active:
             return
-        if warns:
-            warn_of_loss(self._session, self._nested)
-        self._undo()
+        if self._has_committed and self._shares and not self._commits_by_itself():
+            self._test.commit()
+        if self._has_used_database:
+            self._test.flush()
+            self._test.expire_all()
 
-    def release(self) -> None:
-        for level in self._open_levels():
-            self._session.flush()  # if this failed within the commit, it would close the savepoint
-            level.commit()
+    def _commits_by_itself(self) -> bool:
+        """Return whether the caller is in the middle of work that a commit would break, or keep from rolling back."""
+        test = self._test
+        is_committing = getattr(test.get_transaction(), "_current_fn", None) is not None  # as in `before_commit`
+        if is_committing or test.in_nested_transaction() or test._trans_context_manager is not None:
+            return True
+        if self._transaction is test:
+            return in_eager_job.get() and _is_serving_request()
+        return driver_connection(self._transaction) is driver_connection(test)  # a commit would return it to the pool
 
-    def _begin(self) -> None:
-        self._nested = self._session.begin_nested()
-        self._session.connection()  # sends the statement now, before any savepoint of `ctx`
+    def _share(self, bind: Any) -> Any:
+        """Return the test's connection to this engine, if it has a transaction to share."""
+        self._flush_at_first_use()
+        if not self._shares:
+            return bind
+        connection = self._test.connection(bind_arguments={"bind": bind})
+        if getattr(driver_connection(connection), "autocommit", False) is True:
+            return bind
+        savepoint = connection.get_nested_transaction()
+        if connection not in self._outer_savepoints:
+            self._outer_savepoints[connection] = savepoint
+            self._skip_beside_ctx(connection, "_release_savepoint_impl")
+        if not hasattr(self._test, "join_transaction_mode") and savepoint is self._outer_savepoints[connection]:
+            connection.begin_nested()  # SQLAlchemy 1.4 takes over a savepoint, but sets none
+        return connection
 
-    def _undo(self) -> None:
-        for level in self._open_levels():
-            level.rollback()
+    def _flush_at_first_use(self) -> None:
+        """A handler that needs no database leaves `session.new` as the application's listeners expect it."""
+        if self._has_used_database:
+            return
+        self._has_used_database = True
+        if self._shares and not self._test._flushing:
+            with self._as_current(self._test):
+                self._test.flush()
 
-    def _open_levels(self) -> list[Any]:
-        """Return the handler's own savepoints and then this one, or nothing if it has ended."""
-        levels = []
-        level = self._session.get_nested_transaction()
-        while level is not None:
-            levels.append(level)
-            if level is self._nested:
-                return levels
-            level = level.parent
-        return []
+    def _skip_beside_ctx(self, connection: Any, method: str) -> None:
+        """Leave savepoints open once `ctx` has the connection too: ending one would end its savepoints and writes."""
+        end = getattr(connection, method)
+
+        def end_unless_lent(name: str) -> None:
+            if not self._call.has_lent_connection():
+                end(name)
+
+        self._patches.enter_context(patch.object(connection, method, end_unless_lent))
+
+    def _note_commit(self, session: Any) -> None:
+        self._has_committed |= not session.in_nested_transaction()
+
+    @contextmanager
+    def _as_current(self, session: Any) -> Iterator[None]:
+        previous = self._scoped()
+        self._scoped.registry.set(session)
+        try:
+            yield
+        finally:
+            self._scoped.registry.set(previous)

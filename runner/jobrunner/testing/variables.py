@@ -12,7 +12,7 @@ in_eager_job: Final = contextvars.ContextVar("in_eager_job", default=False)
 def job_variables() -> contextvars.Context:
     """Return fresh context variables, as a runner gives each job, but keep Flask's application context.
 
-    That context selects the test's database and session. Without it, middleware would push the runner's application,
+    That context selects the test's database. Without it, middleware would push the runner's application,
     and the handler would write to the real database.
     """
     variables = contextvars.Context()
