@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from typing import Any, Final, NamedTuple, cast
 
+from jobrunner.client.lost_connection import is_lost_connection
 from jobrunner.errors import (
     Cancelled,
     LeaseLost,
@@ -27,7 +28,6 @@ Call = Callable[[Job, Context], Any]
 INSTRUCTIONS: Final = (Cancelled, LeaseLost, RetryLater, Snooze)  # these decide a job's fate themselves
 ORIGINAL: Final = "original_error"
 FROM_STANDBY: Final = "from_standby"  # an attribute that execution/standby.py gives to a driver's error
-CONNECTION_LOST: Final = ("08000", "08001", "08003", "08006", "57P01", "57P02", "57P03")  # SQLSTATEs
 
 
 class Hook(NamedTuple):
@@ -152,7 +152,7 @@ def is_retried(error: BaseException, retry_on: Errors | None) -> bool:
         return True
     if is_from_standby(error):
         return True
-    return _is_lost_connection(error) or _is_lost_connection(error.__cause__)  # Django wraps the driver's error
+    return is_lost_connection(error) or is_lost_connection(error.__cause__)  # Django wraps the driver's error
 
 
 def is_from_standby(error: BaseException | None) -> bool:
@@ -167,15 +167,6 @@ def causes_of(error: BaseException | None) -> list[BaseException]:
         chain[id(error)] = error
         error = error.__cause__
     return list(chain.values())
-
-
-def _is_lost_connection(error: BaseException | None) -> bool:
-    """Recognize a restart or failover of PostgreSQL without importing a driver. Like a crash, it is retried."""
-    if getattr(error, "connection_invalidated", False):  # SQLAlchemy
-        return True
-    if sqlstate := getattr(error, "sqlstate", None) or getattr(error, "pgcode", None):
-        return sqlstate in CONNECTION_LOST
-    return type(error).__name__ == "OperationalError" and type(error).__module__.startswith("psycopg")
 
 
 def surround(kind: str, call: Call, hooks: Sequence[Hook], *, is_async: bool) -> Call:
