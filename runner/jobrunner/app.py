@@ -326,6 +326,27 @@ class Jobs(Mapping[str, Handler]):
         self._shared.lifespans.append(Lifespan(function))
         return self._shared.lifespans[-1]
 
+    def kind(self, name: str, /) -> Kind[..., Any]:
+        """Refer to a kind by name, to enqueue its jobs without importing its handler.
+
+        The result offers `enqueue`, `aenqueue`, `options` and `new`. Pass the handler's arguments by name. They are
+        checked against its parameters only if this object has the handler by then.
+
+        Args:
+            name: The kind's full name, including any prefix.
+
+        Raises:
+            TypeError: The name is empty, or not a string.
+
+        Example:
+            jobs.kind("ship_order").options(at="5m").enqueue(session, order_id=7)
+        """
+        from jobrunner.named_kind import NamedKind
+
+        if not isinstance(name, str) or not name:
+            raise TypeError(f'jobs.kind needs the name of a kind, such as "ship_order", got {name!r}')
+        return NamedKind(name, self._shared)
+
     @overload
     def enqueue_many(
         self, transaction: Asynchronous, jobs: Iterable[dict[str, Any]]
@@ -849,7 +870,8 @@ class Jobs(Mapping[str, Handler]):
         Args:
             dsn: As for `install`.
             concurrency: How many jobs run at once.
-            grace: How long running jobs may take at the end of the block, in seconds or as a duration.
+            grace: How long running jobs may take at the end of the block, in seconds or as a duration. Keep it below
+                the time after which your server or container kills the process.
             kinds: The kinds to run, or their names or patterns. The default is all.
             queues: The queues to run, in addition to `kinds`.
 
@@ -861,7 +883,7 @@ class Jobs(Mapping[str, Handler]):
         Example:
             @asynccontextmanager
             async def lifespan(app):
-                async with jobs.running(engine.url):
+                async with jobs.running(engine.url, grace=5):
                     yield
         """
         from jobrunner.deploy.api import dsn_of, running

@@ -1,0 +1,34 @@
+"""A kind that is known by its name, so that enqueueing need not import its handler."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from jobrunner.job import Job
+from jobrunner.kind import Kind, Shared
+
+
+class NamedKind(Kind[..., Any]):
+    """What `Jobs.kind` returns. It looks for the handler at each enqueue, because that may be imported later."""
+
+    def __init__(self, name: str, shared: Shared) -> None:
+        def absent(job: Job | None = None) -> None:  # a handler that takes only `job` accepts any payload
+            self()
+
+        super().__init__(name, absent, {}, None, shared=shared)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Refuse the call."""
+        raise TypeError(f"jobs.kind({self.job_kind!r}) can only enqueue: import the handler for anything else")
+
+    def on_death(self, function: Any, /) -> Any:
+        """Refuse a reaction, which no deployment would register."""
+        return self()
+
+    def new(self, /, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        """Describe a job, as the handler does if it has been imported."""
+        if args:
+            raise TypeError(f"jobs.kind({self.job_kind!r}) does not know the order of the arguments: pass them by name")
+        if known := self._shared.kinds.get(self.job_kind):
+            return known.options(**self._options).new(**kwargs)
+        return self._job_with(self._parameters.payload(**kwargs))
