@@ -1,9 +1,10 @@
-"""The dashboard as an ASGI application, for FastAPI and Starlette."""
+"""The dashboard as an ASGI application, for FastAPI, Starlette and Litestar."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
+from urllib.parse import unquote
 
 from anyio import CapacityLimiter, from_thread, to_thread
 from starlette.exceptions import HTTPException
@@ -67,8 +68,13 @@ def dashboard(
 
 def _visit(scope: Scope) -> Visit:
     root, path = scope.get("root_path", ""), scope["path"]
-    # With FastAPI(root_path=...) behind a proxy that strips it, the path lacks that part of the prefix.
-    prefixes = (root, root.removeprefix(scope.get("app_root_path", "")))
-    prefix = next((each for each in prefixes if f"{path}/".startswith(f"{each}/")), "")
+    if "litestar_app" in scope and "app_root_path" not in scope:  # Litestar removes the prefix, and appends a slash
+        path = path.rstrip("/")
+        whole = unquote(scope["raw_path"].partition(b"?")[0])
+        root = whole.rstrip("/").removesuffix(path)
+    else:
+        # With FastAPI(root_path=...) behind a proxy that strips it, the path lacks that part of the prefix.
+        prefixes = (root, root.removeprefix(scope.get("app_root_path", "")))
+        path = path.removeprefix(next((each for each in prefixes if f"{path}/".startswith(f"{each}/")), ""))
     query = scope["query_string"].decode("utf-8", "replace")
-    return Visit(scope["method"], root, path.removeprefix(prefix) or "/", query, Request(scope).headers)
+    return Visit(scope["method"], root, path or "/", query, Request(scope).headers)
