@@ -248,18 +248,26 @@ def test_enqueue_in_a_listener_keeps_the_rows_of_the_request(bank, conn, grant, 
     assert value(conn, "select array_agg(points order by id) from account") == [10, 2]
 
 
-def test_listener_sees_the_new_rows_of_each_commit_once(bank, conn):
+def test_listener_sees_the_new_rows_of_each_commit_once(bank):
+    @bank.jobs.handler
     def grant():
         bank.db.session.add(bank.Account(id=3, points=0))
         bank.db.session.commit()
 
+    @bank.app.post("/")
+    def view():
+        grant.enqueue()
+        bank.db.session.add(bank.Account(id=2, points=0))
+        with bank.db.session.no_autoflush:
+            bank.look.enqueue()
+        bank.db.session.commit()
+        return ""
+
     seen = []
     event.listen(bank.db.session, "before_commit", lambda session: seen.append([each.id for each in session.new]))
-    with eager(), bank.db.session.no_autoflush:
-        bank.look.enqueue()
-        bank.db.session.commit()
-        bank.jobs.handler(grant).enqueue()
-    assert seen == [[1], [3]]
+    with eager():
+        bank.app.test_client().post("/")
+    assert seen == [[3], [2]]
 
 
 @pytest.mark.parametrize("commits", [False, True])
