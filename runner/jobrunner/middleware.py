@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from typing import Any, Final, NamedTuple, cast
 
-from jobrunner.client.lost_connection import is_lost_connection
 from jobrunner.errors import (
     Cancelled,
     LeaseLost,
@@ -21,6 +20,7 @@ from jobrunner.errors import (
 )
 from jobrunner.job import Context, Job
 from jobrunner.payload.parameters import signature_of
+from jobrunner.util.lost_connection import is_lost_connection
 
 Errors = type[BaseException] | tuple[type[BaseException], ...]
 Call = Callable[[Job, Context], Any]
