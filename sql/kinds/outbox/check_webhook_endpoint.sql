@@ -1,5 +1,5 @@
 -- Tells the writer of an endpoint at once what would otherwise fail its deliveries. A writer needs no privilege on our
--- functions.
+-- functions. Like _read_endpoint, this ignores a column of another type.
 create or replace function mdm.check_webhook_endpoint()
 returns trigger
 language plpgsql
@@ -7,13 +7,14 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
-  c_error constant text := mdm._check_endpoint_headers(new.url, new.headers) ->> 'error';
+  c_error constant text := mdm._check_endpoint_headers(
+    new.url, case when pg_typeof(new.headers) = 'jsonb'::regtype then to_jsonb(new.headers) end) ->> 'error';
 begin
   if c_error is not null then
     perform mdm._refuse('MJ005', c_error, null,
       'Set headers to an object such as {"Authorization": "Bearer ..."}, or to NULL.');
   end if;
-  if new.max_concurrency < 1 then
+  if pg_typeof(new.max_concurrency) = 'int'::regtype and to_jsonb(new.max_concurrency) < '1' then
     perform mdm._refuse('MJ005', format('max_concurrency must be at least 1, got %s', new.max_concurrency), null,
       'Use NULL for the runner''s limit. To hold back all requests, set paused_until.');
   end if;

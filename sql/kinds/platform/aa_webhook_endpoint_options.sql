@@ -1,12 +1,12 @@
--- Checks headers and max_concurrency when they are written. The trigger is created only on our stand-in, and not if
--- somebody had given that a column of either name and another type.
+-- Checks headers and max_concurrency when they are written. The trigger is created only on our stand-in; a platform may
+-- add it to its own table.
 do $$
 begin
   if exists (
     select
     from pg_catalog.pg_class c
-    join pg_catalog.pg_attribute h on (h.attrelid, h.attname, h.atttypid) = (c.oid, 'headers', 'jsonb'::regtype)
-    join pg_catalog.pg_attribute m on (m.attrelid, m.attname, m.atttypid) = (c.oid, 'max_concurrency', 'int'::regtype)
+    join pg_catalog.pg_attribute h on h.attrelid = c.oid and h.attname = 'headers'
+    join pg_catalog.pg_attribute m on m.attrelid = c.oid and m.attname = 'max_concurrency'
     where c.oid = 'mdm.aa_webhook_endpoint'::regclass
       and c.relowner = 'mdm_platform'::regrole
       and not exists (

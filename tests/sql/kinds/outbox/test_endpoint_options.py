@@ -4,8 +4,9 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import call, claim_one, refused, value
-from factories.outbox import make_endpoint, make_event, make_events, set_headers, store, take
+from factories.jobs import call, claim_one, make_tenant, refused, value
+from factories.outbox import endpoint, make_endpoint, make_event, make_events, set_headers, store, take
+from jobrunner import schema
 
 TOKEN = {"Authorization": "Bearer s3cret"}
 DROP_COLUMNS = "alter table mdm.aa_webhook_endpoint drop headers cascade, drop max_concurrency cascade"
@@ -102,6 +103,18 @@ def test_platform_may_lack_the_columns_or_have_other_types(conn, tenant, relatio
             create {relation} mdm.aa_webhook_endpoint as select *, {columns} from mdm.subscriber;
             grant select, update (enabled, failures, paused_until) on mdm.aa_webhook_endpoint to mdm_owner""")
         assert details(conn, job) == expected
+
+
+@pytest.mark.slow
+def test_stand_in_keeps_columns_of_other_types_that_a_platform_had_added(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute(f"""
+        {DROP_COLUMNS}, add headers text default 'ours', add max_concurrency text default 'two';
+        delete from mdm.aa_schema_migration where id = 'kinds_0011_endpoint_options';
+        delete from mdm._yoyo_migration where migration_id = 'kinds_0011_endpoint_options'""")
+    schema.migrate(fresh_dsn)
+    assert schema.check(fresh_dsn).current
+    assert endpoint(conn, make_endpoint(conn, make_tenant(conn)))["headers"] == "ours"
 
 
 def test_final_star_matches_the_rest_of_a_type(conn, tenant):
