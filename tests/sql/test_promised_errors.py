@@ -238,6 +238,10 @@ CASES = {
     "schedule_cleanup": {"MJ007": (AS_STRANGER, "")},
     "unschedule_cleanup": {"MJ007": (AS_STRANGER, "")},
     # Built-in kinds
+    "enqueue_email": {
+        "MJ003": (DISABLE, "'{tenant}', jsonb_build_object('to', array['a@example.org'], 'subject', '', 'text', '')"),
+        "MJ005": "'{tenant}', null",
+    },
     "send_email": {
         "MJ003": (DISABLE, "'{tenant}', array['a@example.org'], 'Hello', 'text'"),
         "MJ005": "'{tenant}', null, null",

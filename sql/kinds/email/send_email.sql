@@ -16,13 +16,15 @@ language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
 as $$
+declare
+  v_payload jsonb := jsonb_strip_nulls(jsonb_build_object(
+    'to', to_jsonb(p_to), 'subject', p_subject, 'text', p_text, 'html', p_html, 'reply_to', p_reply_to));
 begin
   perform mdm.require_isolation();
-  perform mdm._check_email(p_to, p_subject, p_text, p_html, p_reply_to);
+  perform mdm._check_email(v_payload);
   return mdm.enqueue_job(
     p_job_kind => 'email_send',
-    p_payload => jsonb_strip_nulls(jsonb_build_object(
-      'to', to_jsonb(p_to), 'subject', p_subject, 'text', p_text, 'html', p_html, 'reply_to', p_reply_to)),
+    p_payload => v_payload,
     p_tenant_id => p_tenant_id,
     p_idempotency_key => p_idempotency_key,
     p_on_conflict => p_on_conflict,

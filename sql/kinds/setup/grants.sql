@@ -2,6 +2,7 @@
 
 -- email_send
 grant execute on function
+  mdm.enqueue_email(uuid, jsonb, jsonb, uuid),
   mdm.send_email(uuid, text[], text, text, text, text, text, text, timestamptz, jsonb, uuid)
 to mdm_producer, mdm_worker, mdm_admin;
 grant execute on function

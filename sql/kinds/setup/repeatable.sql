@@ -18,6 +18,8 @@
 
 -- [email]
 \ir ../email/_messages.sql
+\ir ../email/_payload.sql
+\ir ../email/enqueue_email.sql
 \ir ../email/send_email.sql
 \ir ../email/mark_email.sql
 \ir ../email/record_email.sql

@@ -96,6 +96,8 @@ def arguments(job, tenant, found):
         "find_jobs_to_yield.kinds": [(kind,)] * (job["status"] == "running" and tenant == str(US.id)),
         "list_imports.import_id": [OMITTED, *found["imports"]], "import_data_types.entity_type_id": found["types"],
         "inspect_celery.options": [{"queue": "q"}], "send_email.idempotency_key": ["it"],
+        "enqueue_email.payload": [{"to": ["ada@example.org"], "subject": "it", "text": "it"}],
+        "enqueue_email.options": [{"idempotency_key": "it"}],
         "check_job_invariants.to": [OMITTED], "save_step_text.text": ["1"], "extend_pause.until": ["infinity"],
     }  # fmt: skip
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from email.utils import format_datetime
 from typing import Final
@@ -11,7 +11,7 @@ from typing import Final
 from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.email.db import EmailMark, mark_email, record_email, record_email_sent
-from jobrunner.kinds.email.headers import Header
+from jobrunner.kinds.email.headers import header
 from jobrunner.kinds.email.mail import (
     LoginRefused,
     Mail,
@@ -22,6 +22,7 @@ from jobrunner.kinds.email.mail import (
     ProviderRefused,
 )
 from jobrunner.kinds.email.message import compose
+from jobrunner.kinds.email.sessions import session_limit
 from jobrunner.kinds.email.settings import HOST, HOST_VALUE, SmtpSettings, check_smtp
 from jobrunner.kinds.email.smtp import smtp_session
 from jobrunner.kinds.environ import read_settings
@@ -63,12 +64,12 @@ def email_send(job: Job, ctx: Context) -> None:
     and the completion of the job are one commit.
     """
     settings = read_settings(SmtpSettings.from_environ)
-    mails = deque(compose(job.payload, settings.sender))
+    mails = deque(compose(job.payload, settings.sender, settings.allowed_senders))
     tally = Tally()
     while mails:
         answered_before = tally.answered
         try:
-            with smtp_session(settings) as session:
+            with session_limit(settings.host, settings.port).slot(), smtp_session(settings) as session:
                 if not tally.answered:
                     ctx.give_way()  # the first call only tells the runner that the preparation is over
                 while mails:
@@ -96,11 +97,9 @@ def _one(job: Job, ctx: Context, session: MailSession, mail: Mail, domain: str, 
         tally.given_up.append(f"{mail.recipient}: {mark.decision}, see the email log")
     if mark.decision != "send":
         return
-    del mail.message["Message-ID"], mail.message["Date"]
-    mail.message["Message-ID"] = Header("Message-ID", mark.message_id, [mark.message_id])
-    mail.message["Date"] = format_datetime(datetime.now(UTC))
+    stamp = header("Message-ID", mark.message_id) + header("Date", format_datetime(datetime.now(UTC)))
     try:
-        reply = session.send(mail)
+        reply = session.send(replace(mail, pieces=(stamp, *mail.pieces)))
     except MailRefused as error:
         tally.provider_failed |= isinstance(error, ProviderRefused)
         (tally.given_up if error.permanent else tally.again).append(f"{mail.recipient}: {error}")
@@ -123,7 +122,7 @@ def _mark(job: Job, ctx: Context, mail: Mail, domain: str) -> EmailMark:
             chunk.connection,
             job,
             recipient=mail.recipient,
-            subject=str(mail.message["Subject"]),
+            subject=mail.subject,
             provider=PROVIDER,
             domain=domain,
         )

@@ -7,13 +7,12 @@ the quotes of a long name, and decodes text that looks like an encoded word.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from email.charset import Charset
 from email.headerregistry import Address
-from email.policy import Policy
 from email.utils import quote
 from itertools import repeat
-from typing import Final, Self
+from typing import Final
+from urllib.parse import quote as percent_encode
 
 # RFC 2047 allows no more in a line with an encoded word.
 LINE_CHARACTERS: Final = 76
@@ -23,43 +22,49 @@ LONGEST_WORD: Final = 900
 PLAIN: Final = re.compile(r"(?! )(?!.*=\?)[ -~]*(?<! )")
 ATOMS: Final = re.compile(r"[\w!#$%&'*+/=?^`{|}~-]+( [\w!#$%&'*+/=?^`{|}~-]+)*")
 SINGLE_SPACE: Final = re.compile(r"(?<! ) (?! )")
+PLAIN_FILENAME: Final = re.compile(r"[\w .,()+-]+", re.ASCII)
+# The longest character takes 12 when it is encoded, and an encoded word adds 12 of its own.
+SHORTEST_ENCODED_WORD: Final = 24
+FILENAME_SECTION_CHARACTERS: Final = LONGEST_WORD // 12
 
 
-class Header(str):
-    """A header value that the email package stores as it is, and asks to fold itself."""
-
-    name: str
-    _words: list[str]
-
-    def __new__(cls, name: str, value: str, words: Iterable[str]) -> Self:
-        """`words` are the value as it is written, split at the spaces where a line may end."""
-        header = super().__new__(cls, value)
-        header.name = name
-        header._words = list(words)
-        return header
-
-    def fold(self, *, policy: Policy) -> str:
-        """Return the header's lines. The first word stays on the first line, or readers would see a leading space."""
-        lines = [" ".join([f"{self.name}:", *self._words[:1]])]
-        for word in self._words[1:]:
-            if len(f"{lines[-1]} {word}") > LINE_CHARACTERS:
-                lines.append("")
-            lines[-1] += f" {word}"
-        return policy.linesep.join([*lines, ""])
+def header(name: str, *words: str) -> bytes:
+    """Return a header's lines. `words` are the value as it is written, split at the spaces where a line may end."""
+    # The first word stays on the first line, or readers would see a leading space.
+    lines = [" ".join([f"{name}:", *words[:1]])]
+    for word in words[1:]:
+        if len(f"{lines[-1]} {word}") > LINE_CHARACTERS:
+            lines.append("")
+        lines[-1] += f" {word}"
+    return "\r\n".join([*lines, ""]).encode()
 
 
-def text_header(name: str, text: str) -> Header:
+def text_header(name: str, text: str) -> bytes:
     """Return a header of free text, such as the subject."""
     if PLAIN.fullmatch(text):
-        return Header(name, text, SINGLE_SPACE.split(text))
-    return Header(name, text, _encoded_words(text, LINE_CHARACTERS - len(f"{name}: ")))
+        return header(name, *SINGLE_SPACE.split(text))
+    return header(name, *_encoded_words(text, max(LINE_CHARACTERS - len(f"{name}: "), SHORTEST_ENCODED_WORD)))
 
 
-def address_header(name: str, address: Address) -> Header:
+def address_header(name: str, address: Address) -> bytes:
     """Return a header of one address, with its display name if it has one."""
     if not address.display_name:
-        return Header(name, address.addr_spec, [address.addr_spec])
-    return Header(name, str(address), [*_phrase(address.display_name), f"<{address.addr_spec}>"])
+        return header(name, address.addr_spec)
+    return header(name, *_phrase(address.display_name), f"<{address.addr_spec}>")
+
+
+def disposition_header(disposition: str, filename: str) -> bytes:
+    """Return the header that names a file. Any but a simple name is encoded as in RFC 2231."""
+    if PLAIN_FILENAME.fullmatch(filename):
+        return header("Content-Disposition", f"{disposition};", f'filename="{filename}"')
+    size = FILENAME_SECTION_CHARACTERS
+    sections = [percent_encode(filename[at : at + size], safe="") for at in range(0, len(filename), size)]
+    sections[0] = f"utf-8''{sections[0]}"
+    if len(sections) == 1:
+        parameters = [f"filename*={sections[0]}"]
+    else:
+        parameters = [f"filename*{number}*={section}" for number, section in enumerate(sections)]
+    return header("Content-Disposition", *"; ".join([disposition, *parameters]).split())
 
 
 def _phrase(text: str) -> list[str]:

@@ -7,7 +7,8 @@ from base64 import b64encode
 from contextlib import suppress
 from typing import Final
 
-from jobrunner.kinds.email.mail import LoginRefused, MailUnavailable
+from jobrunner.kinds.email.mail import LoginRefused, MailUnavailable, SessionRefused
+from jobrunner.kinds.email.replies import is_session_limit
 from jobrunner.kinds.email.settings import PASSWORD, TLS, TOKEN_FILE, USER, SmtpSettings
 
 PASSWORD_MECHANISMS: Final = ("CRAM-MD5", "PLAIN", "LOGIN")  # in smtplib's order
@@ -29,6 +30,8 @@ def log_in(smtp: smtplib.SMTP, settings: SmtpSettings) -> None:
         else:
             _send_password(smtp, mechanisms, settings.user, settings.password or "")
     except smtplib.SMTPAuthenticationError as error:
+        if is_session_limit(error.smtp_code, str(error)):
+            raise SessionRefused(str(error)) from error
         raise LoginRefused(f"{type(error).__name__}: {error}: {_advice(settings, str(error))}") from error
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from email.message import EmailMessage
 from typing import Protocol
 
 
@@ -11,8 +10,10 @@ from typing import Protocol
 class Mail:
     """One message to one recipient. Only the header To has the address."""
 
+    sender: str  # the address in the header From
     recipient: str
-    message: EmailMessage
+    subject: str
+    pieces: tuple[bytes, ...]  # the encoded message. Each piece has whole lines, which end with CRLF
 
 
 class MailSession(Protocol):
@@ -43,6 +44,16 @@ class MailUnavailable(Exception):
 
 class NoSession(MailUnavailable):
     """Connecting, TLS or the login has failed. No mail was named, so every other mail would fail too."""
+
+
+class SessionRefused(NoSession):
+    """The provider has refused the session for now. It may be down, or limit the sessions that are open at once."""
+
+    def __init__(self, reply: str) -> None:
+        super().__init__(
+            f"{reply}: if the server limits its sessions, set max_running for all runners together: "
+            "jobrunner limit email_send --max-running N"
+        )
 
 
 class LoginRefused(NoSession):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final, Literal
 
-from jobrunner.kinds.email.mail import MailRefused, MailUnavailable, ProviderRefused
+from jobrunner.kinds.email.mail import MailRefused, MailUnavailable, ProviderRefused, SessionRefused
 
 Stage = Literal["MAIL", "RCPT", "DATA", "message"]
 
@@ -42,6 +42,14 @@ RECIPIENT_WORDS: Final = re.compile(
     r"is unknown|does not exist|(mailbox|domain) not found|unroute?able|mailbox (is )?full"
     r"|(invalid|illegal|malformed|bad) (address|rcpt)"
 )
+SESSION_WORDS: Final = re.compile(
+    r"(too many|concurrent|simultaneous) (smtp )?(connections|sessions)|thread limit", re.IGNORECASE
+)
+
+
+def is_session_limit(code: int, text: str) -> bool:
+    """Return whether a reply refuses one more session. Some servers count them only once they know the account."""
+    return code // 100 == 4 and SESSION_WORDS.search(text) is not None
 
 
 def refusal(stage: Stage, code: int, text: str, advice: str | None = None) -> MailRefused | MailUnavailable:
@@ -51,6 +59,8 @@ def refusal(stage: Stage, code: int, text: str, advice: str | None = None) -> Ma
     """
     reply = f"{code} {text}"
     advised = f"{reply}: {advice}" if advice else reply
+    if stage != "RCPT" and is_session_limit(code, text):  # a reply to RCPT may quote the recipient's own server
+        return SessionRefused(reply)
     if code == CLOSING or stage == "MAIL":
         return MailUnavailable(advised)
     words = " ".join(ADDRESS.sub("", text.lower()).split())

@@ -17,11 +17,13 @@ from pathlib import Path
 from typing import Final
 
 from jobrunner.errors import UsageError
+from jobrunner.kinds.email.payload import ADDRESS
 from jobrunner.kinds.environ import number, optional, required
 
 HOST: Final = "JOBRUNNER_SMTP_HOST"
 PORT: Final = "JOBRUNNER_SMTP_PORT"
 FROM: Final = "JOBRUNNER_SMTP_FROM"
+ALLOWED_FROM: Final = "JOBRUNNER_SMTP_ALLOWED_FROM"
 TLS: Final = "JOBRUNNER_SMTP_TLS"
 USER: Final = "JOBRUNNER_SMTP_USER"
 PASSWORD: Final = "JOBRUNNER_SMTP_PASSWORD"
@@ -48,6 +50,7 @@ class SmtpSettings:
     timeout_seconds: float = 10.0
     data_timeout_seconds: float = DATA_TIMEOUT_SECONDS
     token: str | None = field(default=None, repr=False)
+    allowed_senders: tuple[str, ...] = ()  # addresses and domains, in lower case
 
     @classmethod
     def from_environ(cls, environ: Mapping[str, str]) -> SmtpSettings:
@@ -70,6 +73,7 @@ class SmtpSettings:
             timeout_seconds=timeout_seconds,
             data_timeout_seconds=min(data_seconds, 3600.0),
             token=_token(environ),
+            allowed_senders=_allowed_senders(environ),
         )
 
     def tls_context(self) -> ssl.SSLContext:
@@ -128,6 +132,17 @@ def _token(environ: Mapping[str, str]) -> str | None:
     if not re.fullmatch(r"[!#-~]+", token):
         raise UsageError(f"{TOKEN_FILE} must contain the access token and nothing else")
     return token
+
+
+def _allowed_senders(environ: Mapping[str, str]) -> tuple[str, ...]:
+    entries = (optional(environ, ALLOWED_FROM) or "").lower().replace(",", " ").split()
+    for entry in entries:
+        if "*" in entry or not ADDRESS.fullmatch(entry if "@" in entry else f"user@{entry}"):
+            raise UsageError(
+                f"{ALLOWED_FROM} must list addresses and domains without wildcards, "
+                f"such as billing@example.org,example.net: got {entry!r}"
+            )
+    return tuple(entries)
 
 
 def _port(environ: Mapping[str, str], default: int) -> int:

@@ -8,18 +8,19 @@ import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from email.errors import MessageError
 from threading import Event, Timer
 from typing import Final
 
 from jobrunner.errors import UsageError
 from jobrunner.kinds.email.login import log_in
-from jobrunner.kinds.email.mail import Mail, MailRefused, MailUnavailable, MailUnknown, NoSession
-from jobrunner.kinds.email.replies import AUTHENTICATION, Stage, refusal
+from jobrunner.kinds.email.mail import Mail, MailRefused, MailUnavailable, MailUnknown, NoSession, SessionRefused
+from jobrunner.kinds.email.replies import AUTHENTICATION, CLOSING, Stage, refusal
 from jobrunner.kinds.email.settings import CA_FILE, FROM, HOST, PASSWORD, PORT, TLS, USER, SmtpSettings
 
 # A timeout starts again with every byte: a server that answers byte by byte is cut off after this many timeouts.
 STAGES: Final = 6
+# A timeout covers a whole write, so a large mail on a slow line needs many writes.
+BLOCK_BYTES: Final = 65536
 NEEDS_LOGIN: Final = re.compile(r"authenticat|relay(ing| access)", re.IGNORECASE)
 WRONG_SENDER: Final = re.compile(r"sender (address|identity|verify)|sendas|from address|not verified", re.IGNORECASE)
 
@@ -33,14 +34,27 @@ class SmtpSession:
 
     def send(self, mail: Mail) -> str:
         """Send one mail and return the server's reply. The outcome is unknown only if that last reply is lost."""
-        content = _content(mail)
-        with _reached(), _limit(self._smtp, STAGES * self._settings.timeout_seconds):
-            self._expect("MAIL", self._smtp.mail(self._settings.sender.addr_spec))
-            self._expect("RCPT", self._smtp.rcpt(mail.recipient))
-            self._expect("DATA", self._smtp.docmd("DATA"))
-            self._smtp.send(content)
+        self._check_size(mail)
+        limit_seconds = STAGES * self._settings.timeout_seconds
         with _reached():
-            return self._expect("message", self._verdict())
+            with _limit(self._smtp, limit_seconds):
+                self._expect(mail, "MAIL", self._smtp.mail(self._settings.sender.addr_spec))
+                self._expect(mail, "RCPT", self._smtp.rcpt(mail.recipient))
+                self._expect(mail, "DATA", self._smtp.docmd("DATA"))
+            with _limit(self._smtp, max(limit_seconds, self._settings.data_timeout_seconds)):
+                for block in _blocks(mail):
+                    self._smtp.send(block)
+            return self._expect(mail, "message", self._verdict())
+
+    def _check_size(self, mail: Mail) -> None:
+        """Refuse a mail over the server's announced limit. Some servers would hang up, which looks like an outage."""
+        announced = self._smtp.esmtp_features.get("size", "")
+        size_bytes = sum(map(len, mail.pieces))
+        if announced.isdecimal() and 0 < int(announced) < size_bytes:
+            raise MailRefused(
+                f"the message has {size_bytes} bytes, and the server accepts {announced}: send large files as links",
+                permanent=True,
+            )
 
     def _set_timeout(self, seconds: float) -> None:
         if self._smtp.sock is not None:
@@ -59,13 +73,13 @@ class SmtpSession:
             raise MailUnknown(f"no valid answer to the message: {code} {text.decode('utf-8', 'replace')}")
         return code, text
 
-    def _expect(self, stage: Stage, answer: tuple[int, bytes]) -> str:
+    def _expect(self, mail: Mail, stage: Stage, answer: tuple[int, bytes]) -> str:
         """Return the reply if it is positive. Otherwise reset the session for the next mail, and raise."""
         code = answer[0]
         text = answer[1].decode("utf-8", "replace").replace("\x00", "")
         if code // 100 == (3 if stage == "DATA" else 2):  # only the first digit counts: RFC 5321, 4.3.2
             return f"{code} {text}"
-        error = refusal(stage, code, text, _advice(self._settings, stage, code, text))
+        error = refusal(stage, code, text, _advice(self._settings, mail, stage, code, text))
         if isinstance(error, MailRefused):
             with suppress(OSError, smtplib.SMTPException):  # a server that hangs up now has answered all the same
                 self._smtp.rset()
@@ -109,10 +123,17 @@ def _open(smtp: smtplib.SMTP, settings: SmtpSettings) -> None:
         code, text = smtp.connect(settings.host, settings.port)
         if code // 100 != 2:
             raise smtplib.SMTPConnectError(code, text)
+        code, text = smtp.ehlo()
+        if code == CLOSING:  # smtplib would go on with HELO, and report only that the server has hung up
+            raise smtplib.SMTPHeloError(code, text)
+        if code // 100 != 2:
+            smtp.ehlo_resp = None  # lets smtplib fall back to HELO
         if settings.tls == "starttls":
             smtp.starttls(context=settings.tls_context())
         smtp.ehlo_or_helo_if_needed()
     except (OSError, smtplib.SMTPException) as error:
+        if isinstance(error, smtplib.SMTPResponseException) and error.smtp_code // 100 == 4:
+            raise SessionRefused(_text(error)) from error
         raise MailUnavailable(f"{_text(error)}: {_connection_advice(settings, error)}") from error
 
 
@@ -129,14 +150,15 @@ def _connection_advice(settings: SmtpSettings, error: Exception) -> str:
     return f"check {HOST} ({settings.host}), {PORT} ({settings.port}) and {TLS} ({settings.tls})"
 
 
-def _advice(settings: SmtpSettings, stage: Stage, code: int, text: str) -> str | None:
+def _advice(settings: SmtpSettings, mail: Mail, stage: Stage, code: int, text: str) -> str | None:
     """Name the setting that may have caused a refusal."""
     if settings.tls == "none" and "starttls" in text.lower():
         return f"set {TLS}=starttls"
     if settings.user is None and code >= 500 and (code in AUTHENTICATION or NEEDS_LOGIN.search(text)):
         return f"if the server needs a login, set {USER} and {PASSWORD}"
     if code >= 500 and (stage == "MAIL" or WRONG_SENDER.search(text)):
-        return f"check that the account may send as {FROM}"
+        is_default = stage == "MAIL" or mail.sender == settings.sender.addr_spec
+        return f"check that the account may send as {FROM if is_default else mail.sender}"
     return None
 
 
@@ -193,19 +215,17 @@ def _cut(smtp: smtplib.SMTP, late: Event) -> None:
             socket.socket.shutdown(sock, socket.SHUT_RDWR)  # not the method of SSLSocket: another thread is using TLS
 
 
-def _content(mail: Mail) -> bytes:
-    """Return what follows DATA. A mail that cannot be written is refused before the server has heard of it."""
-    try:
-        return _dotted(mail.message.as_bytes())
-    except (MessageError, ValueError) as error:
-        raise MailRefused(f"the email cannot be written: {error}", permanent=True) from error
-
-
-def _dotted(data: bytes) -> bytes:
-    """Prepare a message for DATA: lines end with CRLF, leading dots are doubled, a single dot ends it."""
-    lines = re.sub(rb"\r\n|\r|\n", b"\r\n", data)
-    body = re.sub(rb"(?m)^\.", b"..", lines)
-    return body + (b"" if body.endswith(b"\r\n") else b"\r\n") + b".\r\n"
+def _blocks(mail: Mail) -> Iterator[bytes]:
+    """Yield what follows DATA: leading dots are doubled, and a single dot ends it. A small mail is one block."""
+    pending = bytearray()
+    for piece in mail.pieces:
+        if piece.startswith(b"."):
+            pending += b"."
+        pending += piece.replace(b"\n.", b"\n..")
+        while len(pending) > BLOCK_BYTES:
+            yield bytes(pending[:BLOCK_BYTES])
+            del pending[:BLOCK_BYTES]
+    yield bytes(pending) + b".\r\n"
 
 
 def _text(error: Exception) -> str:

@@ -244,3 +244,29 @@ def test_what_a_mail_says_is_hidden_from_the_dlq_and_the_audit(conn: Connection,
     call(conn, "discard_job", job_id=job_id)
     assert audit(conn, job_id)[-1]["action"] == "job_discard"
     assert value(conn, "select count(*) from mdm.aa_audit_log where payload::text like '%%your secret%%'") == 0
+
+
+def test_enqueue_email_passes_its_options_on_and_drops_nulls(conn, connect, tenant):
+    producer = connect(role="mdm_producer")
+    given = {"tenant_id": tenant, "payload": GOOD | {"from": None}}
+    [first] = call(producer, "enqueue_email", **given, options={"idempotency_key": "k", "priority": 200})
+    assert call(producer, "enqueue_email", **given, options={"idempotency_key": "k"}) == [first]
+    kept = job(conn, first["enqueue_email"])
+    assert kept["payload"] == GOOD
+    assert kept["priority"] == 200
+    for options in ({"job_kind": "reindex"}, {"prio": 1}, "7"):
+        with refused("MJ005"):
+            call(producer, "enqueue_email", **given, options=options)
+
+
+def test_attachments_and_headers_are_hidden_wherever_a_job_shows(conn, tenant):
+    file = {"filename": "secret.pdf", "content_type": "application/pdf", "content": "secretAA"}
+    payload = GOOD | {"attachments": [file], "headers": {"X-Key": "secret key"}}
+    call(conn, "enqueue_email", tenant_id=tenant, payload=payload)
+    claimed = claim_one(conn, "email_send")
+    fail(conn, claimed, error="554 secret.pdf with secret key", retryable=False)
+    for source in ("v_job", "v_job_dlq", f"show_job({claimed['id']})", """search_jobs('{"status": "dlq"}')"""):
+        [shown] = rows(conn, f"select * from mdm.{source}")
+        assert "secret" not in str(shown)
+    call(conn, "discard_job", job_id=claimed["id"])
+    assert "secret" not in str(audit(conn, claimed["id"]))
