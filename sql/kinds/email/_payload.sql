@@ -70,7 +70,7 @@ declare
   v_file jsonb;
   v_what text;
   v_content text;
-  v_content_ids text[] := '{}';
+  v_content_ids text[] := '{}'::text[];
 begin
   if jsonb_typeof(p_attachments) <> 'array' or p_attachments -> 100 is not null then
     perform mdm._refuse('MJ005', 'attachments is not an array, or is too long', null, c_form);
@@ -86,7 +86,7 @@ begin
     perform mdm._check_email_line(v_file -> 'filename', 'filename of ' || v_what, 255);
     perform mdm._check_email_line(v_file -> 'content_type', 'content_type of ' || v_what, 255);
     -- MIME does not allow base64 for the types multipart and message.
-    if v_file ->> 'content_type' !~ c_type or v_file ->> 'content_type' ~* '^(multipart|message)/' collate "C" then
+    if v_file ->> 'content_type' !~ c_type or v_file ->> 'content_type' ~* '^(multipart|message)/' then
       perform mdm._refuse('MJ005', format('invalid content_type of %s', v_what), null,
         'Pass a MIME type such as application/pdf. For multipart/* and message/*, use application/octet-stream.');
     end if;
@@ -121,14 +121,14 @@ begin
   if jsonb_typeof(p_headers) <> 'object' then
     perform mdm._refuse('MJ005', 'headers is not an object', null, 'Pass names and values: {"X-Campaign": "may"}.');
   elsif (
-    select count(*) > least(count(distinct lower(k.name collate "C")), 100)
+    select count(*) > least(count(distinct lower(k.name)), 100)
     from jsonb_object_keys(p_headers) k (name))
   then
     perform mdm._refuse('MJ005', 'too many or repeated headers', null,
       'Pass up to 100 names that differ in more than their case.');
   end if;
   for v_name in select jsonb_object_keys(p_headers) loop
-    if v_name collate "C" !~* '^(X-[a-z0-9_.-]{1,74}|In-Reply-To|References|Auto-Submitted|List-Id)$' then
+    if v_name !~* '^(X-[A-Za-z0-9_.-]{1,74}|In-Reply-To|References|Auto-Submitted|List-Id)$' then
       perform mdm._refuse('MJ005', format('the header %L is not allowed', left(v_name, 100)), null,
         'Use In-Reply-To, References, Auto-Submitted, List-Id, or X- and up to 74 ASCII letters, digits and _ . -');
     end if;
@@ -148,9 +148,9 @@ returns void
 language plpgsql
 as $$
 declare
-  c_keys constant text[] := '{to,subject,text,html,from,reply_to,unsubscribe_url,attachments,headers}';
+  c_keys constant text[] := '{to,subject,text,html,from,reply_to,unsubscribe_url,attachments,headers}'::text[];
   -- A host, and then only the characters that RFC 3986 allows.
-  c_url constant text := '^https://(?![/?#:@])[][a-z0-9_.~:/?#@!$&''()*,+;=%-]+$';
+  c_url constant text := '^https://(?![/?#:@])[][A-Za-z0-9_.~:/?#@!$&''()*,+;=%-]+$';
   v_to jsonb := coalesce(p_payload -> 'to', '[]');
 begin
   if jsonb_typeof(p_payload) is distinct from 'object' or jsonb_typeof(v_to) <> 'array' then
@@ -180,11 +180,11 @@ begin
   end if;
   if p_payload ? 'unsubscribe_url' then
     perform mdm._check_email_line(p_payload -> 'unsubscribe_url', 'unsubscribe_url');
-    if p_payload ->> 'unsubscribe_url' !~* c_url collate "C" then
+    if p_payload ->> 'unsubscribe_url' !~* c_url then
       perform mdm._refuse('MJ005', 'invalid unsubscribe_url', null,
         'Pass an https:// URL, with spaces and special characters %-encoded.');
     elsif (
-      select count(distinct lower(coalesce(r.value ->> 'address', r.value #>> '{}') collate "C")) > 1
+      select count(distinct lower(coalesce(r.value ->> 'address', r.value #>> '{}'))) > 1
       from jsonb_array_elements(v_to) r)
     then
       perform mdm._refuse('MJ005', 'unsubscribe_url needs exactly one recipient', null,

@@ -69,8 +69,9 @@ def test_both_refuse_an_invalid_payload_without_quoting_its_secrets(conn, tenant
     for changed in INVALID:
         with pytest.raises(PermanentError, match=r"^(?!.*secret)"):
             read_payload(GOOD | changed)
-        with refused("MJ005", match=r"(?s)^(?!.*secret)"):
+        with refused("MJ005") as caught:
             call(conn, "enqueue_email", tenant_id=tenant, payload=GOOD | changed)
+        assert "secret" not in str(caught.value)
 
 
 def test_the_manual_lists_the_keys_that_both_know():
