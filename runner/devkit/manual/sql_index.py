@@ -83,7 +83,7 @@ ENGINE: Final = {
 }
 
 KINDS: Final = {
-    "Email": "send_email mark_email record_email record_email_sent settle_emails check_suppression_list",
+    "Email": "send_email enqueue_email mark_email record_email record_email_sent settle_emails check_suppression_list",
     "Webhooks": (
         "list_webhook_endpoints enable_webhook_endpoint replay_deliveries visible_url "
         "enqueue_outbox_dispatch check_webhook_endpoint claim_webhooks claim_deliveries record_deliveries "
