@@ -28,27 +28,31 @@ $$;
 
 -- Returns {"headers": ...} if an endpoint with this URL may send these headers, {"error": ...} if it may not, and NULL
 -- if there are none.
+-- Unless p_is_strict, this skips reserved names and anything but an object. A platform's column may hold those for a
+-- sender of its own, and its endpoints work without them. A malformed header is always an error, because a consumer
+-- may discard a request that lacks its token.
 -- The error quotes no value, and no malformed name, which may be a whole header line.
-create or replace function mdm._check_endpoint_headers(p_url text, p_headers jsonb)
+create or replace function mdm._check_endpoint_headers(p_url text, p_headers jsonb, p_is_strict boolean)
 returns jsonb
 language plpgsql
-immutable
+stable
 parallel safe
 as $$
 declare
   c_max_bytes constant int := 8192;
   c_reserved constant text :=
     '^((webhook|content|proxy)-.*|host|connection|keep-alive|te|trailers?|transfer-encoding|upgrade|expect)$';
+  v_headers jsonb;
   v_error text;
 begin
   if p_headers is null or p_headers in ('null', '{}', '[]') then
     return null;
   elsif jsonb_typeof(p_headers) <> 'object' then
-    v_error := 'they must be a JSON object of names and values';
+    v_error := case when p_is_strict then 'they must be a JSON object of names and values' end;
   elsif octet_length(p_headers::text) > c_max_bytes then
     v_error := format('they must not exceed %s bytes', c_max_bytes);
   else
-    select coalesce(
+    select jsonb_object_agg(h.key, h.value), coalesce(
       min(case
         when h.key !~ '^[A-Za-z0-9!#$%&*+.^_`|~''-]+$'
           then 'a name must look like X-Api-Key, without spaces, colons or line breaks'
@@ -59,14 +63,15 @@ begin
           then 'the value of ' || h.key || ' must be a string of printable ASCII, without line breaks'
       end),
       case when count(distinct n.name) < count(*) then 'two names differ only in case, so remove one' end)
-    into v_error
+    into v_headers, v_error
     from jsonb_each(p_headers) h
     -- The collation of the type name is C. In a Turkish database, the lower case of I is not i.
-    cross join lateral (select lower(h.key || ''::name)) n (name);
+    cross join lateral (select lower(h.key || ''::name)) n (name)
+    where p_is_strict or n.name !~ c_reserved;
   end if;
   return case
-    when v_error is null then jsonb_build_object('headers', p_headers)
-    else jsonb_build_object('error', 'the endpoint has invalid headers: ' || v_error)
+    when v_error is not null then jsonb_build_object('error', 'the endpoint has invalid headers: ' || v_error)
+    when v_headers is not null then jsonb_build_object('headers', v_headers)
   end;
 end
 $$;

@@ -8,8 +8,13 @@ set search_path = pg_catalog, pg_temp
 as $$
 declare
   c_error constant text := mdm._check_endpoint_headers(
-    new.url, case when pg_typeof(new.headers) = 'jsonb'::regtype then to_jsonb(new.headers) end) ->> 'error';
+    new.url, case when pg_typeof(new.headers) = 'jsonb'::regtype then to_jsonb(new.headers) end,
+    p_is_strict => true) ->> 'error';
 begin
+  -- A row may be older than the trigger. Refusing to pause it would fail the job that serves all endpoints.
+  if (new.url, new.headers, new.max_concurrency)::text = (old.url, old.headers, old.max_concurrency)::text then
+    return new;
+  end if;
   if c_error is not null then
     perform mdm._refuse('MJ005', c_error, null,
       'Set headers to an object such as {"Authorization": "Bearer ..."}, or to NULL.');

@@ -74,7 +74,7 @@ begin
     )
     -- The URL and the headers are read together, so that a new token never goes to the previous URL.
     select t.event_id, t.endpoint_id, w.url, w.secret, r.webhook_id, r.body,
-      case when w.headers is not null then mdm._check_endpoint_headers(w.url, w.headers) end
+      case when w.headers is not null then mdm._check_endpoint_headers(w.url, w.headers, p_is_strict => false) end
     from (select event_id, endpoint_id from taken order by available_at, event_id, endpoint_id) t
     cross join lateral mdm._read_endpoint(t.endpoint_id) w
     cross join lateral mdm._render_event(t.event_id, v_cutover) r;

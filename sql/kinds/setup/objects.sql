@@ -47,7 +47,7 @@ set mdm.objects_of_kinds = '
   routine _check_email_attachments 1 jsonb;
   routine _check_email_headers 1 jsonb;
   routine _check_email_line 2 jsonb text int4;
-  routine _check_endpoint_headers 2 text jsonb;
+  routine _check_endpoint_headers 3 text jsonb bool;
   routine _check_row_limit 1 int4;
   routine _check_search_vector_function 1 regproc;
   routine _check_values 4 aa_import int4 _int4 bool;

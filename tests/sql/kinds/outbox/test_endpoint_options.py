@@ -88,10 +88,13 @@ def test_max_concurrency_only_lowers_the_limit_of_any_worker(conn, tenant, max_c
         ("0 as max_concurrency", [None] * 4),
         ("2 as max_concurrency", [None] * 2),
         ("""'{"A": "b"}'::jsonb as headers""", [{"headers": {"A": "b"}}] * 4),
+        ("""'{"A": "b", "Content-Type": "text/xml"}'::jsonb as headers""", [{"headers": {"A": "b"}}] * 4),
+        ("""'{"Host": "b"}'::jsonb as headers""", [None] * 4),
+        ("""'[{"name": "A", "value": "b"}]'::jsonb as headers""", [None] * 4),
     ],
 )
 @pytest.mark.parametrize("relation", ["table", "view"])
-def test_platform_may_lack_the_columns_or_have_other_types(conn, tenant, relation, columns, expected):
+def test_platform_may_lack_the_columns_or_use_them_otherwise(conn, tenant, relation, columns, expected):
     make_endpoint(conn, tenant)
     make_events(conn, tenant, 10)
     job = claim_one(conn, "outbox_dispatch")
@@ -103,6 +106,22 @@ def test_platform_may_lack_the_columns_or_have_other_types(conn, tenant, relatio
             create {relation} mdm.aa_webhook_endpoint as select *, {columns} from mdm.subscriber;
             grant select, update (enabled, failures, paused_until) on mdm.aa_webhook_endpoint to mdm_owner""")
         assert details(conn, job) == expected
+
+
+def test_trigger_lets_a_job_pause_an_endpoint_that_was_invalid_before(conn, tenant):
+    made = make_endpoint(conn, tenant)
+    make_event(conn, tenant)
+    job = claim_one(conn, "outbox_dispatch")
+    with conn.transaction(force_rollback=True):
+        conn.execute("""
+            drop trigger aa_webhook_endpoint_options on mdm.aa_webhook_endpoint;
+            update mdm.aa_webhook_endpoint set headers = '{"A": 1}', max_concurrency = 0;
+            create trigger on_every_write before insert or update on mdm.aa_webhook_endpoint
+              for each row execute function mdm.check_webhook_endpoint()""")
+        store(conn, job, take(conn, job), None, "invalid headers")
+        assert endpoint(conn, made)["failures"] == 1
+        with refused("MJ005", match="value of A"):
+            conn.execute("insert into mdm.aa_webhook_endpoint select * from mdm.aa_webhook_endpoint")
 
 
 @pytest.mark.slow
