@@ -138,12 +138,9 @@
 \ir ../../setup/private_comments.sql
 \ir ../../setup/compat/overloads.sql
 
--- [kinds, grants]
-\ir seed.sql
+-- [grants]
 \ir grants.sql
 \ir ../../setup/compat/forwarders.sql
-\ir compat/reindex_progress.sql
-\ir compat/text_indexes.sql
 
 -- [triggers that enqueue: after the grants, because the table's owner must be allowed to call their functions]
 \ir ../../setup/act_as/platform.sql
@@ -154,4 +151,10 @@
 \ir ../platform/aa_import_bulk_import.sql
 \ir ../platform/aa_webhook_endpoint_secret.sql
 \ir ../platform/aa_webhook_endpoint_options.sql
+
+-- [kinds: after the triggers, because a dispatch too locks the table of endpoints first, and then its kind's row]
+\ir ../../setup/act_as/owner.sql
+\ir seed.sql
+\ir compat/reindex_progress.sql
+\ir compat/text_indexes.sql
 \ir ../../setup/act_as/installer.sql

@@ -7,6 +7,8 @@ from psycopg.types.json import Jsonb
 from factories.jobs import call, claim_one, make_tenant, refused, value
 from factories.outbox import endpoint, make_endpoint, make_event, make_events, set_headers, store, take
 from jobrunner import schema
+from runnerkit import eventually
+from sessions import background, result
 
 TOKEN = {"Authorization": "Bearer s3cret"}
 DROP_COLUMNS = "alter table mdm.aa_webhook_endpoint drop headers cascade, drop max_concurrency cascade"
@@ -134,6 +136,26 @@ def test_stand_in_keeps_columns_of_other_types_that_a_platform_had_added(fresh_d
     schema.migrate(fresh_dsn)
     assert schema.check(fresh_dsn).current
     assert endpoint(conn, make_endpoint(conn, make_tenant(conn)))["headers"] == "ours"
+
+
+@pytest.mark.slow
+def test_upgrade_adds_the_trigger_while_a_job_records_and_claims(fresh_dsn, connect):
+    conn, worker = connect(dsn=fresh_dsn), connect(dsn=fresh_dsn)
+    tenant = make_tenant(conn)
+    make_endpoint(conn, tenant)
+    make_events(conn, tenant, 5)
+    conn.execute("""
+        drop trigger aa_webhook_endpoint_options on mdm.aa_webhook_endpoint;
+        update mdm.aa_schema_object set sha256 = reverse(sha256)""")
+    job = claim_one(worker, "outbox_dispatch")
+    taken = take(worker, job)
+    waits = "select count(*) from pg_locks where relation = 'mdm.aa_webhook_endpoint'::regclass and not granted"
+    with worker.transaction():
+        store(worker, job, taken)
+        upgrade = background(schema.migrate, fresh_dsn)
+        eventually(lambda: value(conn, waits))
+        assert len(take(worker, job)) == 1
+    result(upgrade)
 
 
 def test_final_star_matches_the_rest_of_a_type(conn, tenant):
