@@ -153,7 +153,7 @@ def is_retried(error: BaseException, retry_on: Errors | None) -> bool:
         return True
     from jobrunner.util.lost_connection import is_lost_connection  # here, because a producer does not need it
 
-    return is_lost_connection(error) or is_lost_connection(error.__cause__)  # Django wraps the driver's error
+    return is_lost_connection(error)
 
 
 def is_from_standby(error: BaseException | None) -> bool:

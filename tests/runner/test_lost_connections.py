@@ -6,10 +6,11 @@ from contextlib import nullcontext, suppress
 
 import asyncpg
 import pytest
-from sqlalchemy import Column, Integer, NullPool, text
+from sqlalchemy import Column, Integer, text
 from sqlalchemy.exc import DBAPIError, InvalidRequestError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import declarative_base
+from sqlalchemy.pool import NullPool
 
 from jobrunner.middleware import is_retried
 from orms import url_of
@@ -50,6 +51,18 @@ def test_only_failed_connections_to_postgresql_are_retried(tmp_path):
         assert is_retried_after(asyncpg.connect(host=host, port=port, timeout=0.01), TimeoutError)
 
 
+def test_task_group_is_retried_if_all_its_errors_are_lost_connections(tmp_path):
+    async def work():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(asyncpg.connect(host=str(tmp_path)))
+
+    with pytest.raises(ExceptionGroup) as raised:
+        asyncio.run(work())
+    assert is_retried(raised.value, ())
+    assert not is_retried(ExceptionGroup("", [raised.value, ValueError()]), ())
+
+
+@pytest.mark.skipif(not hasattr(asyncpg, "TargetServerAttributeNotMatched"), reason="needs asyncpg 0.28")
 def test_server_in_the_wrong_role_is_retried(dsn):
     connecting = asyncpg.connect(**arguments_for(dsn), target_session_attrs="standby")
     assert is_retried_after(connecting, asyncpg.TargetServerAttributeNotMatched)

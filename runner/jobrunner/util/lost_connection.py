@@ -25,8 +25,14 @@ SQLALCHEMY_FLUSH_CHECKS: Final = {
 }
 
 
-def is_lost_connection(error: BaseException | None) -> bool:
+def is_lost_connection(error: BaseException) -> bool:
     """Return whether a connection to PostgreSQL has been lost, or could not be opened."""
+    if isinstance(error, BaseExceptionGroup):  # of a TaskGroup
+        return all(map(is_lost_connection, error.exceptions))
+    return _is_loss(error) or _is_loss(error.__cause__)  # Django wraps the driver's error
+
+
+def _is_loss(error: BaseException | None) -> bool:
     if error is None:
         return False
     if getattr(error, "connection_invalidated", False):  # SQLAlchemy
@@ -51,7 +57,7 @@ def _is_lost_by_asyncpg(error: BaseException, frames: list[FrameType]) -> bool:
 def _follows_loss_in_sqlalchemy(error: BaseException, raiser: FrameType) -> bool:
     """The handler has caught the first error, and has used its session again."""
     if variable := SQLALCHEMY_FLUSH_CHECKS.get(_function_of(raiser)):
-        return is_lost_connection(getattr(raiser.f_locals.get(variable), "_rollback_exception", None))
+        return _is_loss(getattr(raiser.f_locals.get(variable), "_rollback_exception", None))
     return type(error).__name__ == "PendingRollbackError" and getattr(error, "code", None) == INVALID_TRANSACTION
 
 
