@@ -6,15 +6,17 @@ from contextvars import ContextVar
 import pytest
 from flask import Flask, current_app, g, has_app_context
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import NullPool, event, text
+from sqlalchemy import event, text
 from sqlalchemy.exc import IntegrityError
+from sqlalchemy.pool import NullPool
 
 from factories.jobs import make_kind, value
 from jobrunner import Jobs, UncommittedJobWarning
 from jobrunner.testing import call, eager, run_due
-from orms import url_of
+from orms import IS_SQLALCHEMY_1, url_of
 
 customer = ContextVar("customer", default="nobody")
+lends_connection = pytest.mark.skipif(IS_SQLALCHEMY_1, reason="ctx.connection() needs a session on psycopg 3")
 
 
 class Shop:
@@ -42,7 +44,7 @@ class Shop:
 
     def create_app(self, name, dsn):
         app = Flask(name)
-        app.config["SQLALCHEMY_DATABASE_URI"] = url_of(dsn, "psycopg")
+        app.config["SQLALCHEMY_DATABASE_URI"] = url_of(dsn)
         self.db.init_app(app)
         return app
 
@@ -146,6 +148,7 @@ def test_forgotten_commit_loses_only_the_writes_of_the_session(bank, conn):
         assert points_after(bank, conn, grant) == 101
 
 
+@lends_connection
 def test_chunks_outlast_a_failed_attempt(bank, conn):
     def grant(job, ctx):
         with ctx.chunk() as chunk:
@@ -187,6 +190,31 @@ def test_commit_of_a_due_job_reaches_the_test_and_other_connections(bank, conn, 
     assert bank.account.points == 10
     assert value(conn, "select points from account") == 10
     assert value(conn, "select status::text from mdm.aa_job") == "done"
+
+
+def test_commit_of_a_handler_saves_its_change_to_an_object_in_g(bank, conn):
+    @bank.jobs.handler
+    def grant():
+        g.account.points += 10
+        bank.db.session.commit()
+
+    g.account = bank.account
+    grant.enqueue()
+    run_due(bank.db.session, bank.jobs)
+    assert value(conn, "select points from account") == 10
+
+
+def test_other_connections_of_a_handler_see_each_of_its_commits(bank, conn):
+    def grant():
+        for points in 1, 2:
+            bank.load().points = points
+            bank.db.session.commit()
+            with bank.db.session.get_bind().connect() as other:
+                assert other.scalar(text("select points from account for update nowait")) == points
+        bank.load().points = 3
+        bank.db.session.flush()
+
+    assert points_after(bank, conn, grant) == 2
 
 
 def test_due_job_runs_on_the_connection_of_the_session(bank, grant):
@@ -270,6 +298,7 @@ def test_listener_sees_the_new_rows_of_each_commit_once(bank):
     assert seen == [[3], [2]]
 
 
+@lends_connection
 @pytest.mark.parametrize("commits", [False, True])
 def test_session_does_not_disturb_the_writes_of_ctx(bank, conn, commits):
     def grant(ctx):

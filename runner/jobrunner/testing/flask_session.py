@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from traceback import walk_stack
-from typing import Any
+from typing import Any, Final
 from unittest.mock import patch
 
 from jobrunner.client.transaction import driver_connection
@@ -14,6 +14,8 @@ from jobrunner.client.uncommitted import expect_no_commit
 from jobrunner.execution.outcome import Verdict
 from jobrunner.testing.claimed import ClaimedCall
 from jobrunner.testing.variables import in_eager_job
+
+SESSION_MODULE: Final = "sqlalchemy.orm.session"
 
 
 @contextmanager
@@ -47,6 +49,15 @@ def _is_serving_request() -> bool:
     return any(frame.f_code.co_name == "full_dispatch_request" for frame, _ in walk_stack(sys._getframe()))
 
 
+def _is_in_listener(session: Any) -> bool:
+    """Only the stack shows that: during `before_commit`, the state of a session is the usual one."""
+    return any(
+        frame.f_locals.get("self") in (session, session.get_transaction())
+        for frame, _ in walk_stack(sys._getframe())
+        if frame.f_globals.get("__name__") == SESSION_MODULE
+    )
+
+
 class _Sessions:
     """The test's session and the handler's, whose transactions are savepoints in the test's transaction.
 
@@ -59,6 +70,7 @@ class _Sessions:
         self._test = scoped()
         self._transaction = self._test if transaction is scoped else transaction
         self._shares = self._test.in_transaction() and self._test.is_active
+        self._may_commit = self._shares and not self._commits_by_itself()
         self._outer_savepoints: dict[Any, Any] = {}  # by shared connection
         self._patches = ExitStack()
         self._has_used_database = False
@@ -67,11 +79,7 @@ class _Sessions:
     @contextmanager
     def for_handler(self) -> Iterator[None]:
         """Replace `db.session`, and afterwards discard what the handler has not committed, as a runner does."""
-        own = self._scoped.session_factory()
-        own.join_transaction_mode = "create_savepoint"
-        get_bind = own.get_bind
-        own.get_bind = lambda *args, **kwargs: self._share(get_bind(*args, **kwargs))
-        sys.modules["sqlalchemy"].event.listen(own, "after_commit", self._note_commit)
+        own = self._new_session()
         with self._patches, self._as_current(own):
             try:
                 yield
@@ -90,21 +98,35 @@ class _Sessions:
         """Let the test's objects, and later requests, see what the handler has committed."""
         if self._test._flushing or not self._test.is_active:
             return
-        if self._has_committed and self._shares and not self._commits_by_itself():
+        if self._has_committed and self._may_commit:
             self._test.commit()
         if self._has_used_database:
             self._test.flush()
             self._test.expire_all()
 
+    def _new_session(self) -> Any:
+        own = self._scoped.session_factory()
+        own.join_transaction_mode = "create_savepoint"
+        get_bind = own.get_bind
+
+        def get_shared_bind(*args: Any, **kwargs: Any) -> Any:
+            bind = get_bind(*args, **kwargs)
+            is_for_session = sys._getframe(1).f_globals.get("__name__") == SESSION_MODULE  # others expect the engine
+            return self._share(bind) if is_for_session else bind
+
+        own.get_bind = get_shared_bind
+        sys.modules["sqlalchemy"].event.listen(own, "after_commit", self._pass_on_commit)
+        return own
+
     def _commits_by_itself(self) -> bool:
         """Return whether the caller is in the middle of work that a commit would break, or keep from rolling back."""
         test = self._test
-        is_committing = getattr(test.get_transaction(), "_current_fn", None) is not None  # as in `before_commit`
-        if is_committing or test.in_nested_transaction() or test._trans_context_manager is not None:
+        if _is_in_listener(test) or test.in_nested_transaction() or test._trans_context_manager is not None:
             return True
         if self._transaction is test:
             return in_eager_job.get() and _is_serving_request()
-        return driver_connection(self._transaction) is driver_connection(test)  # a commit would return it to the pool
+        held = [driver_connection(connection) for connection, *_ in test.get_transaction()._connections.values()]
+        return driver_connection(self._transaction) in held  # a commit would return it to the pool
 
     def _share(self, bind: Any) -> Any:
         """Return the test's connection to this engine, if it has a transaction to share."""
@@ -141,8 +163,14 @@ class _Sessions:
 
         self._patches.enter_context(patch.object(connection, method, end_unless_lent))
 
-    def _note_commit(self, session: Any) -> None:
-        self._has_committed |= not session.in_nested_transaction()
+    def _pass_on_commit(self, own: Any) -> None:
+        """Commit at once, or the handler's other connections would miss its rows, and wait for their locks."""
+        if own.in_nested_transaction():
+            return
+        self._has_committed = True
+        if self._may_commit and not self._call.has_lent_connection():
+            with self._as_current(self._test):
+                self._test.commit()
 
     @contextmanager
     def _as_current(self, session: Any) -> Iterator[None]:
