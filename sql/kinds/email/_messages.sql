@@ -49,8 +49,8 @@ begin
   where l.job_id = p_job_id
     and l.recipient = p_recipient
     and (l.status not in ('sent', 'failed', 'suppressed')
-      -- A platform may use one of our labels for a bounce.
-      or (p_outcome = 'sent' and l.sent_at is null and 'mdm_platform' <> (
+      -- A platform may also use one of our labels. Only in our stand-in do they prove an earlier record.
+      or (p_outcome = 'sent' and 'mdm_platform' <> (
         select pg_get_userbyid(c.relowner) from pg_catalog.pg_class c where c.oid = 'mdm.aa_email_log'::regclass)))
   returning l.* into v_log;
   if not found then

@@ -69,6 +69,17 @@ def test_sent_email_keeps_the_platforms_label_and_is_not_sent_again(sending):
     assert actions(sending.conn, sending.job["id"]).count("email_sent") == 6
 
 
+def test_email_is_audited_although_the_platform_has_recorded_it_first(sending):
+    for label in ("sent", "failed", "delivered"):
+        recipient = f"{label}@example.org"
+        sending.mark(recipient)
+        sending.conn.execute("update mdm.aa_email_log set status = %s, sent_at = now()", [label])
+        theirs = sending.log(recipient)
+        sending.record(recipient, "sent")
+        assert sending.log(recipient) == theirs
+    assert actions(sending.conn, sending.job["id"]).count("email_sent") == 3
+
+
 def test_unsent_email_is_sent_whatever_the_platforms_label_and_default(sending):
     sending.mark("a@example.org")
     sending.relabel("a@example.org", "queued")
