@@ -11,7 +11,9 @@ select j.id, j.status, j.tenant_id,
 from mdm.aa_job_step s
 cross join lateral jsonb_to_record(s.value) p (rows_rebuilt bigint, rows_changed bigint, started_at timestamptz)
 join mdm.aa_job j on j.id = s.job_id
-left join mdm.ddm_entity_type t on t.type_key = j.payload ->> 'entity_type'
+-- A platform may have given the key to a second type since the job began. Its next chunk refuses that.
+left join lateral (
+  select y.id, y.type_key from mdm.ddm_entity_type y where y.type_key = j.payload ->> 'entity_type' limit 1) t on true
 cross join lateral (
   -- Row comparisons let the index on (tenant, type, id) serve every scope.
   select count(*) as rows_registered

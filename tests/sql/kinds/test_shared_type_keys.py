@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from factories.entities import make_type
+from factories.entities import add_entities, chunk, make_type
 from factories.jobs import call, claim_one, enqueue, refused, rows, value
 from jobrunner.kinds.bulk_import import ImportFileError, import_file
 
@@ -13,9 +13,10 @@ AMBIGUOUS = "2 entity types have the key city"
 
 @pytest.fixture
 def platform(conn, tenant):
-    """A transaction in which a reindex was requested before its key got a second type."""
-    make_type(conn, "city")
+    """A transaction in which a reindex has begun before its key got a second type."""
+    add_entities(conn, tenant, make_type(conn, "city"), [{}] * 3)
     call(conn, "request_reindex", tenant_id=tenant, entity_type="city")
+    chunk(conn, claim_one(conn, "reindex"), 1)
     enqueue(conn, "gin_backfill", payload={"type_key": "city"})
     with conn.transaction(force_rollback=True):
         conn.execute("alter table mdm.ddm_entity_type drop constraint ddm_entity_type_type_key_key")
@@ -24,13 +25,13 @@ def platform(conn, tenant):
 
 
 def test_reindex_refuses_a_shared_key(platform, tenant):
-    claimed = claim_one(platform, "reindex")
+    [claimed] = rows(platform, "select id, lease_no from mdm.aa_job where status = 'running'")
     with refused("MJ005", match=AMBIGUOUS), platform.transaction():
-        call(platform, "reindex_chunk", job_id=claimed["id"], lease_no=claimed["lease_no"])
+        chunk(platform, claimed)
     with refused("MJ005", match=AMBIGUOUS), platform.transaction():
         call(platform, "request_reindex", tenant_id=tenant, entity_type="city")
     assert call(platform, "request_reindex", tenant_id=tenant)
-    assert rows(platform, "select * from mdm.v_reindex_progress") == []
+    assert rows(platform, "select id from mdm.v_reindex_progress") == [{"id": claimed["id"]}]
 
 
 def test_gin_build_refuses_a_shared_key_but_a_drop_and_maintenance_do_not(platform):
