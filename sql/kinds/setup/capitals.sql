@@ -4,8 +4,9 @@ declare
   v_found record;
 begin
   select c.* into v_found from mdm.check_suppression_list() c;
-  if v_found.remedy is not null then
-    raise warning '%', v_found.finding using hint = v_found.remedy;
+  if found then
+    raise warning '%', v_found.finding
+      using hint = coalesce(v_found.remedy, 'Check yourself that they are in lower case.');
   end if;
 exception
   -- A platform's view can fail in any way, which is no reason to fail the installation.
