@@ -316,6 +316,20 @@ def jobs_wait_for_a_policy_that_was_dropped(platform):
     ]
 
 
+def gin_index_moves_to_a_key_with_the_tenant(platform, folder):
+    built = "select indexname from pg_indexes where tablename = 'ddm_entity' and indexdef ~ 'jsonb_path_ops'"
+    [old] = platform.column(built)
+    platform.conn.execute(f"alter table mdm.ddm_entity_type add tenant_id uuid default {NORD}")
+    follow(platform, folder, recipes("Types for each tenant"))
+    enqueue = """select mdm.enqueue_job('gin_backfill', jsonb_build_object('type_key', {}), p_lock_key => 'ddm_entity')
+        from mdm.ddm_entity_type"""
+    platform.execute(platform.app_dsn(), enqueue.format("type_key"), enqueue.format("local_key"))
+    platform.drain("gin_backfill")
+    assert [each for each in unfinished(platform) if each["job_kind"] == "gin_backfill"] == []
+    [new] = platform.column(built)
+    assert new != old
+
+
 def test_guide_leads_to_a_working_system_and_nothing_of_the_platform_is_lost(platform, tmp_path):
     install(platform, tmp_path, SETUP)
     register_search_vectors(platform)
@@ -332,6 +346,7 @@ def test_guide_leads_to_a_working_system_and_nothing_of_the_platform_is_lost(pla
     assert set(platform.conn.execute(OBJECTS)) == objects
     assert platform.contents() == contents
     jobs_wait_for_a_policy_that_was_dropped(platform)
+    gin_index_moves_to_a_key_with_the_tenant(platform, tmp_path)
 
     objects, contents = set(platform.conn.execute(OBJECTS)), platform.contents()
     follow(platform, tmp_path, [BEFORE_UNINSTALLING])
@@ -392,6 +407,20 @@ def all_kinds_work_on_adapted_tables(platform, folder):
     assert column("select gin_index_status::text from mdm.ddm_entity_type") == ["active", "active"]
     assert "local_key" not in value(platform.conn, "select pg_get_viewdef('mdm.v_reindex_progress')")
     assert_healthy(platform)
+
+
+def view_of_endpoints_may_have_the_optional_columns(platform):
+    view = value(platform.conn, "select pg_get_viewdef('mdm.aa_webhook_endpoint')")
+    view = view.replace("FROM", ", jsonb_build_object('X-Key', 'k') as headers, 1 as max_concurrency from")
+    platform.execute(
+        platform.dsn("platform"),
+        f"create or replace view mdm.aa_webhook_endpoint as {view}",
+        f"insert into mdm.platform_outbox_event (tenant_id, event_type) select {NORD}, 'x' from generate_series(1, 9)",
+    )
+    platform.drain("outbox_dispatch")
+    assert [each.headers.get("x-key") for each in platform.consumer.received] == [None, *["k"] * 9]
+    limit = "select e.max_concurrency from mdm.webhook_subscription s, mdm._read_endpoint(s.id) e"
+    assert platform.column(limit) == [1]
 
 
 def soft_deletion_keeps_its_rules(platform):
@@ -471,6 +500,7 @@ def test_recipes_make_other_tables_work(platform, tmp_path, late):
         views_return_after_a_change_of_type(platform, tmp_path)
     grants_reach_only_the_platforms_tables(platform, tmp_path)
     all_kinds_work_on_adapted_tables(platform, tmp_path)
+    view_of_endpoints_may_have_the_optional_columns(platform)
     soft_deletion_keeps_its_rules(platform)
     backups_are_complete(platform, tmp_path)
     platform.conn.execute("delete from mdm.aa_outbox_event")
