@@ -51,7 +51,7 @@ def test_only_failed_connections_to_postgresql_are_retried(tmp_path):
         assert is_retried_after(asyncpg.connect(host=host, port=port, timeout=0.01), TimeoutError)
 
 
-def test_task_group_is_retried_if_all_its_errors_are_lost_connections(tmp_path):
+def test_task_group_is_retried_if_a_task_has_lost_its_connection(tmp_path):
     async def work():
         async with asyncio.TaskGroup() as group:
             group.create_task(asyncpg.connect(host=str(tmp_path)))
@@ -59,7 +59,8 @@ def test_task_group_is_retried_if_all_its_errors_are_lost_connections(tmp_path):
     with pytest.raises(ExceptionGroup) as raised:
         asyncio.run(work())
     assert is_retried(raised.value, ())
-    assert not is_retried(ExceptionGroup("", [raised.value, ValueError()]), ())
+    assert is_retried(ExceptionGroup("", [raised.value, asyncpg.InternalClientError()]), ())
+    assert not is_retried(ExceptionGroup("", [ConnectionRefusedError()]), ())
 
 
 @pytest.mark.skipif(not hasattr(asyncpg, "TargetServerAttributeNotMatched"), reason="needs asyncpg 0.28")

@@ -27,8 +27,8 @@ SQLALCHEMY_FLUSH_CHECKS: Final = {
 
 def is_lost_connection(error: BaseException) -> bool:
     """Return whether a connection to PostgreSQL has been lost, or could not be opened."""
-    if isinstance(error, BaseExceptionGroup):  # of a TaskGroup
-        return all(map(is_lost_connection, error.exceptions))
+    if isinstance(error, BaseExceptionGroup):  # the tasks that a TaskGroup cancels may fail in other ways
+        return any(map(is_lost_connection, error.exceptions))
     return _is_loss(error) or _is_loss(error.__cause__)  # Django wraps the driver's error
 
 
