@@ -65,11 +65,12 @@ def email_send(job: Job, ctx: Context) -> None:
     """
     settings = read_settings(SmtpSettings.from_environ)
     mails = deque(compose(job.payload, settings.sender, settings.allowed_senders))
+    limit = session_limit(settings.host, settings.port)
     tally = Tally()
     while mails:
         answered_before = tally.answered
         try:
-            with session_limit(settings.host, settings.port).slot(), smtp_session(settings) as session:
+            with limit.slot(job.releases, ctx.logger.warning), smtp_session(settings) as session:
                 if not tally.answered:
                     ctx.give_way()  # the first call only tells the runner that the preparation is over
                 while mails:

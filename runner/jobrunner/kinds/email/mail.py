@@ -46,14 +46,18 @@ class NoSession(MailUnavailable):
     """Connecting, TLS or the login has failed. No mail was named, so every other mail would fail too."""
 
 
-class SessionRefused(NoSession):
-    """The provider has refused the session for now. It may be down, or limit the sessions that are open at once."""
+class ProviderBusy(MailUnavailable):
+    """The provider seems to limit its sessions. If it has seen the mail, that may hold for its sender only."""
 
     def __init__(self, reply: str) -> None:
         super().__init__(
             f"{reply}: if the server limits its sessions, set max_running for all runners together: "
             "jobrunner limit email_send --max-running N"
         )
+
+
+class SessionRefused(ProviderBusy, NoSession):
+    """The provider has refused the session for now. It may be down, or limit the sessions that are open at once."""
 
 
 class LoginRefused(NoSession):

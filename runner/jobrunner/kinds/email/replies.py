@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final, Literal
 
-from jobrunner.kinds.email.mail import MailRefused, MailUnavailable, ProviderRefused, SessionRefused
+from jobrunner.kinds.email.mail import MailRefused, MailUnavailable, ProviderBusy, ProviderRefused, SessionRefused
 
 Stage = Literal["MAIL", "RCPT", "DATA", "message"]
 
@@ -60,7 +60,7 @@ def refusal(stage: Stage, code: int, text: str, advice: str | None = None) -> Ma
     reply = f"{code} {text}"
     advised = f"{reply}: {advice}" if advice else reply
     if stage != "RCPT" and is_session_limit(code, text):  # a reply to RCPT may quote the recipient's own server
-        return SessionRefused(reply)
+        return SessionRefused(reply) if stage == "MAIL" else ProviderBusy(reply)
     if code == CLOSING or stage == "MAIL":
         return MailUnavailable(advised)
     words = " ".join(ADDRESS.sub("", text.lower()).split())

@@ -8,15 +8,21 @@ from aiosmtpd.smtp import SMTP
 
 from devkit.demo.postbox import postbox
 from jobrunner.errors import Snooze
-from jobrunner.kinds.email.mail import LoginRefused, SessionRefused
+from jobrunner.kinds.email.mail import LoginRefused, ProviderBusy, SessionRefused
 from jobrunner.kinds.email.replies import refusal
-from jobrunner.kinds.email.sessions import CLOSING_SECONDS, DOUBLING_SECONDS, SessionLimit
+from jobrunner.kinds.email.sessions import (
+    CLOSING_SECONDS,
+    DOUBLING_SECONDS,
+    MAX_RELEASES,
+    WARNING_INTERVAL_SECONDS,
+    SessionLimit,
+)
 from jobrunner.kinds.email.settings import SmtpSettings
 from jobrunner.kinds.email.smtp import smtp_session
 
 
-def refuse(limit, expected):
-    with pytest.raises(expected, match=r"421 busy.*max_running"), limit.slot():
+def refuse(limit, expected, warn=None):
+    with pytest.raises(expected, match=r"421 busy.*max_running"), limit.slot(warn=warn):
         raise SessionRefused("421 busy")
 
 
@@ -54,6 +60,30 @@ def test_refusal_just_after_a_session_has_ended_is_no_outage():
     refuse(limit, SessionRefused)
 
 
+@pytest.mark.parametrize(
+    ("error", "releases", "expected"),
+    [
+        (ProviderBusy, MAX_RELEASES - 1, Snooze),
+        (ProviderBusy, MAX_RELEASES, ProviderBusy),
+        (SessionRefused, MAX_RELEASES, Snooze),
+    ],
+)
+def test_free_delays_end_if_the_mail_may_be_their_cause(error, releases, expected):
+    limit = SessionLimit()
+    with limit.slot(), pytest.raises(expected), limit.slot(releases):
+        raise error("432 too many connections")
+
+
+def test_refusals_are_logged_once_a_minute():
+    warnings = []
+    now = [0.0]
+    limit = SessionLimit(lambda: now[0])
+    with limit.slot():
+        for now[0] in (0, DOUBLING_SECONDS, WARNING_INTERVAL_SECONDS):
+            refuse(limit, Snooze, warnings.append)
+    assert len(warnings) == 2
+
+
 def test_refused_login_is_no_session_limit():
     limit = SessionLimit()
     with limit.slot(), pytest.raises(LoginRefused), limit.slot():
@@ -81,5 +111,6 @@ def test_session_can_be_refused_after_the_greeting(monkeypatch, command, reply, 
 
 def test_recipients_server_cannot_report_a_session_limit():
     reply = "4.3.2 Concurrent connections limit exceeded"
-    assert isinstance(refusal("message", 432, reply), SessionRefused)
-    assert not isinstance(refusal("RCPT", 432, reply), SessionRefused)
+    assert isinstance(refusal("MAIL", 432, reply), SessionRefused)
+    assert isinstance(refusal("message", 432, reply), ProviderBusy)
+    assert not isinstance(refusal("RCPT", 432, reply), ProviderBusy)
