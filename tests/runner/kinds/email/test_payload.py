@@ -74,6 +74,12 @@ def test_both_refuse_an_invalid_payload_without_quoting_its_secrets(conn, tenant
         assert "secret" not in str(caught.value)
 
 
+def test_send_email_accepts_an_encoded_word_that_only_seems_to_have_a_line_break(conn, tenant):
+    subject = "=?utf-16be?b?Tgo=?="  # U+4E0A
+    [row] = call(conn, "send_email", tenant_id=tenant, to=["a@example.org"], subject=subject, text="t")
+    assert read_payload(job(conn, row["send_email"])["payload"]).subject == subject
+
+
 def test_the_manual_lists_the_keys_that_both_know():
     reference = (ROOT / "docs/reference/built-in-jobs.md").read_text().split("### Email payload")[1].split("\n\n")[1]
     assert set(re.findall(r"^\| `(\w+)`", reference, re.MULTILINE)) == KEYS
