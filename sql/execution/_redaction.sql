@@ -3,11 +3,11 @@
 
 -- Returns the values that _redact hides in a JSON document: the strings and numbers under p_keys, at any depth.
 -- The longest come first, because a shorter value may be part of a longer one, and replacing it first would leave the
--- rest of the longer one readable.
-create or replace function mdm._redacted_values(p_value jsonb, p_keys text[])
+-- rest of the longer one readable. Each is cut to p_max_characters, because megabytes are slow to escape and sort.
+create or replace function mdm._redacted_values(p_value jsonb, p_keys text[], p_max_characters int)
 returns text[]
 language sql
-immutable
+stable
 parallel safe
 as $$
   select array(
@@ -16,8 +16,9 @@ as $$
     cross join lateral jsonb_object_keys(o.value) k (key)
     cross join lateral jsonb_path_query(o.value -> k.key,
       'strict $.** ? (@.type() == "string" || @.type() == "number" && @.abs() < 1e100)') v (value)
+    cross join lateral left(v.value #>> '{}', p_max_characters) c (text)
     -- An error may quote a string with its escape sequences, as JSON and Python do, so return that form too.
-    cross join lateral (values (v.value #>> '{}'), (btrim(v.value::text, '"'))) s (text)
+    cross join lateral (values (c.text), (btrim(to_jsonb(c.text)::text, '"'))) s (text)
     where lower(k.key) in (select lower(r.key) from unnest(p_keys) r (key))
       and s.text <> ''
     group by s.text
@@ -57,7 +58,8 @@ begin
       select s.value from mdm.aa_job_step s where s.job_id = j.id
       union all
       select w.outcomes from mdm.aa_job_wait w where w.job_id = j.id) i (input)
-    cross join lateral unnest(mdm._redacted_values(i.input, k.redact)) r (text)
+    -- A value that is longer than the text can only be recognized by its start.
+    cross join lateral unnest(mdm._redacted_values(i.input, k.redact, length(p_text) + c_start_length)) r (text)
     -- In the reason for a dropped result, the runner writes a question mark for each character that is not ASCII.
     -- Converting a long value in the same way is slow, so do it only if the text has a question mark.
     cross join lateral (

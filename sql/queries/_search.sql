@@ -100,7 +100,8 @@ as $$
 $$;
 
 -- Tests whether any unredacted payload value equals the "text" or the "number" of p_values.
--- Redacts before it compares, so a search cannot be used to confirm a guess.
+-- Redacts before it compares, so a search cannot be used to confirm a guess. Redacted keys at the top level are
+-- dropped first, so that a large value, such as an attachment, is read only once.
 create or replace function mdm._payload_has_value(p_payload jsonb, p_values jsonb, p_redact text[])
 returns boolean
 language sql
@@ -108,7 +109,7 @@ immutable
 parallel safe
 as $$
   select jsonb_path_exists(
-    case when p_redact = '{}' then p_payload else mdm._redact(p_payload, p_redact, 0) end,
+    case when p_redact = '{}' then p_payload else mdm._redact(p_payload - p_redact, p_redact, 0) end,
     'strict $.**{1 to 30} ? (@ == $text || @ == $number)',
     p_values);
 $$;

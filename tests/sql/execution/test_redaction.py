@@ -26,6 +26,8 @@ def job_id(conn):
         ("card 4111, pin 1+, row 21+", "card [redacted], pin [redacted], row 21+"),
         ('not sent: "a \\"b\\"\\nc"', 'not sent: "[redacted]"'),
         (f"refused {LONG[:100]}", "refused [redacted]"),
+        (LONG[:32], "[redacted]"),
+        (f"{LONG}!", "[redacted]!"),
         ("not null\nDETAIL:  Failing row contains (TOK-AAA,\n\nnull).", "not null"),
         ("failed\n[SQL: insert]\n[parameters: ('TOK',)]", "failed"),
         ("a\nCONTEXT:  COPY t: TOK\n\nDuring handling of it: b", "a\n\nDuring handling of it: b"),
