@@ -249,9 +249,6 @@ class Kind(Generic[Q, R]):
             OBSERVERS[-1].described(self)
         if (described := DESCRIBED.get()) is not None:
             described[self.job_kind] = self.handler
-        return self._job_with(payload)
-
-    def _job_with(self, payload: dict[str, Any]) -> dict[str, Any]:
         job: dict[str, Any] = {"job_kind": self.job_kind, "payload": payload}
         if self._options:
             job |= columns(self._options, Options)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from jobrunner.job import Job
-from jobrunner.kind import Kind, Shared
+from jobrunner.kind import Kind, Shared, with_trace
+from jobrunner.settings import Options, columns
 
 
 class NamedKind(Kind[..., Any]):
@@ -31,4 +32,5 @@ class NamedKind(Kind[..., Any]):
             raise TypeError(f"jobs.kind({self.job_kind!r}) does not know the order of the arguments: pass them by name")
         if known := self._shared.kinds.get(self.job_kind):
             return known.options(**self._options).new(**kwargs)
-        return self._job_with(self._parameters.payload(**kwargs))
+        job = {"job_kind": self.job_kind, "payload": self._parameters.payload(**kwargs)}
+        return with_trace(job | columns(self._options, Options))
