@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from enum import Enum
+from inspect import unwrap
 from typing import Any, get_args, get_type_hints
 
 import typer
@@ -38,7 +39,8 @@ def _command(name: str, command: Any) -> list[str]:
     context = command.make_context(name, [], resilient_parsing=True)
     usage = re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), " ".join(command.collect_usage_pieces(context)))
     parts = [f"## {name}\n", "```text", f"{name} {usage}", "```\n", f"{(command.help or '').strip()}\n"]
-    hints = get_type_hints(command.callback) if command.callback else {}
+    # From Python 3.14, the wrapper that Typer puts around a command lacks its annotations.
+    hints = get_type_hints(unwrap(command.callback)) if command.callback else {}
     rows = [_parameter(parameter, hints.get(parameter.name)) for parameter in command.get_params(context)]
     rows = [row for row in rows if row]
     if rows:
