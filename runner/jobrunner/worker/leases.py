@@ -42,6 +42,7 @@ class Lease:
     started_at: float = 0.0  # when a worker took it
     is_cooling: bool = False  # a cool-down has begun since its claim, so it gets no further bulk call
     was_called: bool = False  # it has been in a bulk call, although it may be waiting for another
+    large_payload_characters: int = 0  # of a payload that was read after the claim
     has_committed_chunk: bool = False
     can_give_way: bool = False  # its handler calls `ctx.give_way`
     prepared_at: float = 0.0  # when it first called that, or began its first chunk, whichever was later

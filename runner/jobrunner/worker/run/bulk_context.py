@@ -50,7 +50,7 @@ class BulkJobContext(JobContext):
         for lease in self._jobs:
             row = lease.row
             try:
-                row = self._with_payload(row, session) if row.payload is None else row
+                row = self._with_payload(lease, session) if row.payload is None else row
                 call.jobs.append(Job.from_row(row))
                 documents += (row.payload, row.context)
             except (PermanentError, LeaseLost) as error:
