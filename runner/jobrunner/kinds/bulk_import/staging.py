@@ -19,6 +19,7 @@ from jobrunner.kinds.bulk_import.export import check_destination, export_rejects
 from jobrunner.kinds.bulk_import.files import Source, open_table
 from jobrunner.kinds.bulk_import.options import ImportFileError, ReadOptions
 from jobrunner.kinds.bulk_import.reader import Reader
+from jobrunner.kinds.errors import message_with_hint
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,4 +239,4 @@ def _refused_as(error_type: type[ImportFileError], connection: psycopg.Connectio
     except psycopg.Error as error:
         if error.sqlstate != BAD_ARGUMENT:
             raise
-        raise error_type(f"{error.diag.message_primary}: {error.diag.message_hint}") from None
+        raise error_type(message_with_hint(error)) from None

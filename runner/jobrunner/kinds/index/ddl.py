@@ -13,6 +13,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from jobrunner.errors import NOT_ALLOWED, UsageError
 from jobrunner.kinds.environ import number, required
+from jobrunner.kinds.errors import message_with_hint
 from jobrunner.kinds.index.db import limit_session, lock_index_builds, run_watched, unlock_index_builds
 from jobrunner.util.libpq_settings import configured
 
@@ -101,7 +102,7 @@ class DdlSession:
         except psycopg.Error as error:
             if error.sqlstate != NOT_ALLOWED:
                 raise
-            raise UsageError(f"{DSN}: {error.diag.message_primary}: {error.diag.message_hint}") from error
+            raise UsageError(f"{DSN}: {message_with_hint(error)}") from error
 
     def unlock(self) -> None:
         """Release the lock. Errors are ignored, because the lock also ends with the connection."""

@@ -22,7 +22,7 @@ def test_check_names_the_missing_grant(dsn: str) -> None:
 def test_check_refuses_a_login_that_may_call_but_does_not_own(conn: Connection, dsn: str) -> None:
     conn.execute("grant execute on function mdm.lock_index_builds() to mdm_monitor")
     try:
-        with pytest.raises(UsageError, match=r"may not build indexes on mdm\.ddm_entity: Run: grant mdm_indexer"):
+        with pytest.raises(UsageError, match=r"may not build indexes on mdm\.ddm_entity\. Run: grant mdm_indexer"):
             check_ddl({"JOBRUNNER_DDL_DSN": make_conninfo(dsn, user="test_mdm_monitor")})
     finally:
         conn.execute("revoke execute on function mdm.lock_index_builds() from mdm_monitor")
