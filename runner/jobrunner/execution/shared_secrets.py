@@ -12,9 +12,9 @@ from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 from typing import Any, Final
 
-REDACTED: Final = "[redacted]"
+from jobrunner.util.redaction import DISTINCT_LENGTH, REDACTED, secret_pattern
+
 MARK: Final = "\x01"  # stands for REDACTED at first, because a later value could match a part of that word
-DISTINCT_LENGTH: Final = 4  # a shorter value is replaced only where it is a whole word
 START_LENGTH: Final = 32  # a long value that the handler has shortened is recognized by this many characters
 NAME: Final = re.compile(r"\w+: |")  # names the error, and runners read it
 
@@ -44,7 +44,7 @@ class SharedSecrets:
             text = _without_fragments(text, value)
         for value in self._values[len(long_values) :]:
             if value in text:
-                text = re.sub(rf"(?<!\w){re.escape(value)}(?!\w)", MARK, text)
+                text = re.sub(secret_pattern(value), MARK, text)
         return text.replace(MARK, REDACTED)
 
     @cached_property

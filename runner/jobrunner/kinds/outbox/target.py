@@ -13,6 +13,8 @@ from urllib.parse import quote, unquote, unquote_to_bytes
 
 from yarl import URL
 
+from jobrunner.util.redaction import REDACTED, secret_pattern
+
 # A shorter path, or part of a header, holds no token, and replacing it would only garble an error.
 SHORTEST_SECRET_PART: Final = 8
 
@@ -27,9 +29,9 @@ class Target:
 
     def redact(self, text: str) -> str:
         """Remove the secrets. aiohttp quotes the URL in some errors, and endpoints quote the request."""
-        quoted = [re.escape(secret) for secret in self.secrets if secret in text]
+        quoted = [secret_pattern(secret) for secret in self.secrets if secret in text]
         # In one pass, because a short secret may be part of the word that replaces it.
-        return re.sub("|".join(quoted), "[redacted]", text) if quoted else text
+        return re.sub("|".join(quoted), REDACTED, text) if quoted else text
 
 
 @lru_cache(maxsize=1024)
