@@ -363,6 +363,8 @@ def cron(session: Session) -> Iterator[Finding]:
     else:
         if failed:
             remedy = "correct the error; cron.job_run_details lists all runs"
+            if "connection failed" in failed:  # all that pg_cron says, for example when it is asked for a password
+                remedy = "set cron.use_background_workers = on and restart, or let pg_cron log in from localhost"
             yield Finding("pg_cron", WARN, f"last run failed: {failed}", remedy)
         elif inactive:
             remedy = "switch it on with cron.alter_job(jobid, active => true), or call mdm.unschedule_cleanup()"
