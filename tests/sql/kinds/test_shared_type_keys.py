@@ -47,6 +47,6 @@ def test_gin_build_refuses_a_shared_key_but_a_drop_and_maintenance_do_not(platfo
 def test_import_refuses_a_shared_key_and_keeps_the_transaction(platform, tenant, tmp_path):
     file = tmp_path / "cities.csv"
     file.write_text("code\nBER\n", encoding="utf-8")
-    with pytest.raises(ImportFileError, match=f"{AMBIGUOUS}: Make type_key unique"):
+    with pytest.raises(ImportFileError, match=rf"{AMBIGUOUS}\. Make type_key unique"):
         import_file(platform, file, tenant=tenant, entity_type="city", key="code")
     assert value(platform, "select count(*) from mdm.aa_import") == 0
