@@ -12,9 +12,10 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from devkit.devserver import Server
-from factories.jobs import Connection, status, value
+from factories.jobs import Connection, enqueue, status, value
 from runnerkit import PATH, Command, eventually, jobrunner
 from servers.cluster import running_server
+from watched import blocked
 
 SECRET = "s3cret"  # every password begins with it, so that a test can look for any of them in a log
 PRIVILEGES = "mdm_worker, mdm_producer, mdm_monitor"
@@ -41,6 +42,12 @@ def waits(job, ctx):
 
 HANDLERS = {"connects": connects, "waits": waits}
 """
+HOLD_CLAIMS = """
+    create function public.hold_claim() returns trigger language plpgsql
+      as 'begin perform pg_advisory_xact_lock_shared(1); return null; end';
+    create trigger hold_claim after update on mdm.aa_job
+      for each row when (new.attempts > old.attempts) execute function public.hold_claim()
+"""
 _numbers = count(1)
 
 
@@ -63,6 +70,18 @@ def ending(conn: Connection, job_id: int) -> str:
     """Wait until a job has ended, and return its status."""
     eventually(lambda: status(conn, job_id) not in ("pending", "running"))
     return status(conn, job_id)
+
+
+@contextmanager
+def claim_in_progress(conn: Connection, kind: str) -> Iterator[int]:
+    """Enqueue a job, and yield its ID while a runner's claim has taken it but not yet committed. Needs HOLD_CLAIMS."""
+    conn.execute("select pg_advisory_lock(1)")
+    try:
+        job_id = enqueue(conn, kind)
+        eventually(lambda: blocked(conn, "mdm.claim_job("))
+        yield job_id
+    finally:
+        conn.execute("select pg_advisory_unlock(1)")
 
 
 class Login:
@@ -96,6 +115,23 @@ class Login:
         old = self.user
         self.replace_role(assumes_role=assumes_role)
         self._conn.execute(f"drop role {old}")
+
+    def drop_role(self) -> None:
+        self._lock_out(f"drop role {self.user}")
+
+    def revoke_worker(self) -> None:
+        self._lock_out(f"revoke mdm_worker from {self.user}")
+
+    def _lock_out(self, statement: str) -> None:
+        """Run the statement, and wait for the transactions that the role has begun before it.
+
+        The server checks a call's privilege only at its start, so a claim in progress could still take a later job.
+        """
+        role = value(self._conn, "select %s::regrole::oid", self.user)
+        self._conn.execute(statement)
+        changed_at = value(self._conn, "select now()")
+        earlier = "select count(*) from pg_stat_activity where usesysid = %s and xact_start < %s"
+        eventually(lambda: not value(self._conn, earlier, role, changed_at))
 
     def current_dsn(self) -> str:
         """The published DSN, which is never half changed."""

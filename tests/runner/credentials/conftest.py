@@ -3,7 +3,7 @@
 import pytest
 
 from factories.jobs import make_kind
-from rotation import Login, password_server
+from rotation import HOLD_CLAIMS, Login, password_server
 
 
 @pytest.fixture(scope="module")
@@ -12,6 +12,7 @@ def guarded_server():
         for kind in ("connects", "waits"):
             make_kind(conn, kind, max_attempts=1, stale_ttl="15 seconds")
         conn.execute("create table public.effect (job_id bigint); grant all on public.effect to mdm_worker")
+        conn.execute(HOLD_CLAIMS)
         yield conn, server
 
 

@@ -14,7 +14,7 @@ from jobrunner import Jobs
 from jobrunner.db import lockout
 from jobrunner.db.connect import Target
 from jobrunner.deploy.api import dsn_of
-from rotation import ending
+from rotation import claim_in_progress, ending
 from runnerkit import eventually, said, serving
 from servers.pgbouncer import pgbouncer, through
 
@@ -133,7 +133,7 @@ def test_runner_waits_until_the_function_has_a_new_role(admin, login, assumes_ro
     login.replace_role(assumes_role=assumes_role)
     with serve(login, {"connects": lambda job, ctx: None}) as served:
         assert ending(admin, enqueue(admin, "connects")) == "done"
-        admin.execute(f"drop role {login.user}")
+        login.drop_role()
         job_id = enqueue(admin, "connects")
         eventually(lambda: "authentication failed" in str(said(lines, "database_lost")))
         assert not served.pool.ready
@@ -142,6 +142,20 @@ def test_runner_waits_until_the_function_has_a_new_role(admin, login, assumes_ro
         assert ending(admin, job_id) == "done"
         eventually(lambda: served.pool.ready)
     assert served.error is None
+
+
+def test_job_claimed_during_the_drop_keeps_its_attempt(admin, login, assumes_role, lines):
+    login.replace_role(assumes_role=assumes_role)
+    handlers = {"connects": lambda job, ctx: ctx.connection().execute(INSERT, [job.id]) and None}
+    with serve(login, handlers):
+        with claim_in_progress(admin, "connects") as job_id:
+            admin.execute(f"drop role {login.user}")
+        eventually(lambda: "authentication failed" in str(said(lines, "database_lost")))
+        assert job(admin, job_id)["status"] == "running"
+        login.replace_role()
+        assert ending(admin, job_id) == "done"
+    assert job(admin, job_id)["attempts"] == 1
+    assert value(admin, "select count(*) from public.effect where job_id = %s", job_id) == 1
 
 
 def test_runner_leaves_a_dropped_role_that_a_pooler_still_accepts(admin, guarded_server, login, assumes_role, lines):

@@ -14,7 +14,7 @@ from jobrunner.db.dsn_function import DsnFunction
 from jobrunner.db.lockout import LockoutError
 from jobrunner.db.session import Session
 from jobrunner.deploy.api import dsn_of
-from rotation import FUNCTION, SECRET
+from rotation import FUNCTION, SECRET, claim_in_progress
 from runnerkit import TERM, eventually, said, serving
 
 pytestmark = pytest.mark.slow
@@ -138,13 +138,23 @@ def test_dropped_role_that_is_fixed_ends_the_runner_after_its_handlers(
     enqueue(admin, "waits")
     with serving("", handlers, target=target, listen=None, concurrency=2) as served:
         assert handlers.started.wait(60)
-        admin.execute(f"drop role {login.user}")
+        login.drop_role()
         later = enqueue(admin, "connects")
         eventually(lambda: said(lines, "restart_needed") and not served.pool.ready)
         handlers.go.set()
         served.end()
     assert "has been dropped" in str(served.error)
     assert job(admin, later)["attempts"] == 0
+
+
+def test_job_claimed_during_the_drop_of_a_fixed_role_is_left_to_recovery(admin, login, impatient, lines):
+    with serving(login.dsn, Handlers()) as served:
+        with claim_in_progress(admin, "connects") as job_id:
+            admin.execute(f"drop role {login.user}")
+        served.end()
+    assert isinstance(served.error, LockoutError)
+    assert status(admin, job_id) == "running"
+    assert said(lines, "jobs_left_to_recovery") == [{"count": 1, "job_ids": str(job_id)}]
 
 
 def test_session_whose_role_was_dropped_fails_only_one_transaction(admin, login):
@@ -171,7 +181,7 @@ def test_other_runners_keep_waiting(admin, login, impatient, lines, case):
     with serving(login.dsn, Handlers(), **plan.get(case, {})) as served:
         eventually(lambda: served.pool.ready)
         if case == "revoked":
-            admin.execute(f"revoke mdm_worker from {login.user}")
+            login.revoke_worker()
         elif case != "listener":
             login.rotate()
         job_id = enqueue(admin, "connects")
