@@ -147,10 +147,12 @@ def test_dropped_role_that_is_fixed_ends_the_runner_after_its_handlers(
     assert job(admin, later)["attempts"] == 0
 
 
-def test_job_claimed_during_the_drop_of_a_fixed_role_is_left_to_recovery(admin, login, impatient, lines):
+def test_job_claimed_during_the_drop_of_a_fixed_role_is_left_to_recovery(admin, login, monkeypatch, lines):
     with serving(login.dsn, Handlers()) as served:
         with claim_in_progress(admin, "connects") as job_id:
             admin.execute(f"drop role {login.user}")
+        eventually(lambda: served.pool.fetcher.backoff.lasting_error)  # so the claim has returned
+        monkeypatch.setattr(lockout, "LOCKOUT_SECONDS", 0)
         served.end()
     assert isinstance(served.error, LockoutError)
     assert status(admin, job_id) == "running"
