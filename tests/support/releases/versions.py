@@ -32,6 +32,7 @@ RELEASED = (
     "9ab43d71",
     "892d28ca",
     "cd4c9356",
+    "0466a158",
 )
 # Schema version 1: the next release extended some of its functions, and its runners refuse later schemas.
 FIRST = RELEASED[0]
