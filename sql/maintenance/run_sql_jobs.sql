@@ -12,20 +12,45 @@ declare
     where p_kinds is null or k.kind operator(pg_catalog.=) any (p_kinds));
   v_job mdm.aa_job;
   v_ended boolean;
+  v_has_progress boolean;
   v_error pg_catalog.text;
+  v_cancellation pg_catalog.text;
 begin
   for i in 1 .. coalesce(p_limit, 100) loop
     select c.* into v_job from mdm.claim_job(v_worker, v_kinds) c;
     exit when not found;
     commit;
+    v_has_progress := false;
     loop
       v_error := null;
       begin
         v_ended := mdm.run_sql_job_step(v_job.id, v_job.lease_no);
       exception
+        when query_canceled then
+          v_cancellation := sqlerrm;
         when others then
           v_error := pg_catalog.format('%s: %s', sqlstate, sqlerrm);
       end;
+      -- After Ctrl-C or a statement_timeout, free the job, or it would hold its lock key until its recovery. Only a
+      -- step that has had the whole call to itself costs an attempt, so that a job which never fits ends at last.
+      if v_cancellation is not null then
+        begin
+          if v_has_progress then
+            perform mdm.yield_job(v_job.id, v_job.lease_no);
+          elsif i operator(pg_catalog.>) 1 then
+            perform mdm.release_job(v_job.id, v_job.lease_no, null, v_cancellation);
+          else
+            perform mdm.fail_job(v_job.id, v_job.lease_no, v_cancellation, true, interval '0');
+          end if;
+        exception
+          when sqlstate 'MJ001' then
+            null;  -- the job was cancelled or recovered meanwhile
+        end;
+        commit;
+        raise query_canceled using
+          message = v_cancellation,
+          hint = 'The committed steps are kept. Call mdm.run_sql_jobs again to continue.';
+      end if;
       if v_error is not null then
         -- MJ001: the lease is lost, so the job is no longer ours to fail. MJ005: a retry cannot succeed.
         if v_error operator(pg_catalog.!~~) 'MJ001%' then
@@ -36,6 +61,7 @@ begin
       end if;
       commit;
       exit when v_ended;
+      v_has_progress := true;
     end loop;
   end loop;
 end
@@ -43,4 +69,5 @@ $$;
 
 comment on procedure mdm.run_sql_jobs(text[], int) is
   'Claims and runs up to p_limit due jobs of kinds that have a step_function. p_kinds restricts these kinds. It '
-  'commits, so call it outside a transaction.';
+  'commits, so call it outside a transaction. If the call is cancelled or times out during a step, the job returns '
+  'to the queue. That uses an attempt only in the first step of the call''s first job.';

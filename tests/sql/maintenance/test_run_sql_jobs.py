@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -10,8 +11,22 @@ from uuid import UUID
 import psycopg
 import pytest
 
-from factories.entities import add_entities, make_stale, make_type, progress, stale
-from factories.jobs import actions, age, claim_one, enqueue, job, make_job, make_tenant, refused, status, violations
+from factories.entities import add_entities, make_stale, make_type, progress, stale, walk
+from factories.jobs import (
+    actions,
+    age,
+    call,
+    claim_one,
+    enqueue,
+    job,
+    make_job,
+    make_tenant,
+    refused,
+    status,
+    value,
+    violations,
+)
+from runnerkit import eventually
 
 Connection = psycopg.Connection[Any]
 
@@ -122,3 +137,96 @@ def test_run_sql_jobs_works_for_workers_and_administrators(
     job_id = enqueue(conn, "cleanup_jobs")
     run(connect(role=role))
     assert status(conn, job_id) == "done"
+
+
+@pytest.fixture
+def interrupt(conn, connect, tenant):
+    """Return a function that cancels an administrator's call while its reindex is at the entity with this index."""
+    entities = walk(conn, tenant, value(conn, "select id from mdm.ddm_entity_type"))
+    conn.execute("""
+        create function public.hold_up() returns trigger language plpgsql as $$
+        begin
+          perform pg_advisory_xact_lock_shared(uuid_hash(new.id));
+          return new;
+        end $$;
+        create trigger hold_up before update on mdm.ddm_entity for each row execute function public.hold_up()""")
+
+    def interrupt(index, meanwhile=lambda: None):
+        admin = connect(role="mdm_admin")
+        holder = connect(autocommit=False)
+        holder.execute("select pg_advisory_xact_lock(uuid_hash(%s))", (entities[index],))
+        with ThreadPoolExecutor(1) as pool:
+            running = pool.submit(run, admin)
+            eventually(lambda: value(conn, "select pg_blocking_pids(%s)", admin.info.backend_pid))
+            meanwhile()
+            admin.cancel_safe()
+            with pytest.raises(psycopg.errors.QueryCanceled, match="due to user request"):
+                running.result()
+        holder.rollback()
+
+    yield interrupt
+    conn.execute("drop function public.hold_up() cascade")
+
+
+def request_reindex(conn, tenant):
+    return value(conn, "select mdm.request_reindex(%s, 'thing')", tenant)
+
+
+def test_interrupted_job_resumes_without_losing_an_attempt(conn, tenant, interrupt):
+    job_id = request_reindex(conn, tenant)
+    interrupt(1500)
+    assert status(conn, job_id) == "pending"
+    assert job(conn, job_id)["attempts"] == 0
+    run(conn)
+    assert status(conn, job_id) == "done"
+    assert progress(conn, job_id)["chunks"] == 3
+    assert violations(conn) == {}
+
+
+@pytest.mark.parametrize("index", [0, 1500])
+def test_scope_can_be_reindexed_right_after_an_interruption(conn, tenant, interrupt, index):
+    request_reindex(conn, tenant)
+    interrupt(index)
+    make_stale(conn)
+    job_id = request_reindex(conn, tenant)
+    run(conn)
+    assert status(conn, job_id) == "done"
+    assert stale(conn) == 0
+
+
+def test_new_request_does_not_discard_the_progress_of_an_interrupted_job(conn, connect, tenant, interrupt):
+    job_id = request_reindex(conn, tenant)
+    interrupt(1500, meanwhile=lambda: request_reindex(conn, tenant))
+    assert status(conn, job_id) == "pending"
+
+
+def test_interrupted_job_that_had_only_the_rest_of_a_call_loses_no_attempt(conn, tenant, interrupt):
+    first = enqueue(conn, "cleanup_jobs", priority=1)
+    job_id = request_reindex(conn, tenant)
+    interrupt(0)
+    assert status(conn, first) == "done"
+    assert status(conn, job_id) == "pending"
+    assert job(conn, job_id)["attempts"] == 0
+
+
+def test_job_whose_first_step_never_fits_dies(conn, tenant, interrupt):
+    job_id = request_reindex(conn, tenant)
+    conn.execute("update mdm.aa_job set max_attempts = 2")
+    interrupt(0)
+    assert status(conn, job_id) == "pending"
+    interrupt(0)
+    assert status(conn, job_id) == "dlq"
+    assert "canceling statement" in job(conn, job_id)["last_error"]
+
+
+def test_interruption_is_raised_although_the_job_was_cancelled_meanwhile(conn, connect, tenant, interrupt):
+    job_id = request_reindex(conn, tenant)
+    canceller = connect()
+    with ThreadPoolExecutor(1) as pool:
+
+        def cancel():  # waits for the step, and gets the job as soon as that is rolled back
+            pool.submit(call, canceller, "cancel_job", job_id=job_id)
+            eventually(lambda: value(conn, "select pg_blocking_pids(%s)", canceller.info.backend_pid))
+
+        interrupt(0, meanwhile=cancel)
+    assert status(conn, job_id) == "failed"
