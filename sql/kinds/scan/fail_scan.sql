@@ -1,4 +1,4 @@
--- Records a scan error. The attachment stays pending or becomes failed, never clean.
+-- Records a scan error. It never makes an attachment clean.
 create or replace function mdm.fail_scan(
   p_job_id bigint,
   p_lease_no bigint,
@@ -28,12 +28,13 @@ begin
     and (a.tenant_id = v_job.tenant_id) is true  -- not through the index of tenants
     and a.storage_key = p_storage_key
     and a.size_bytes = p_size_bytes
-    -- A repeated scan replaces an earlier result only if it has failed permanently.
-    and (v_is_final or a.virus_scan_status = 'pending');
+    -- An outage says nothing about the content, so it never replaces an earlier result.
+    and (p_retryable is false or a.virus_scan_status = 'pending');
   return v_is_final;
 end
 $$;
 
 comment on function mdm.fail_scan(bigint, bigint, text, bigint, text, boolean) is
-  'Records why a scan failed. If p_retryable is false or this is the last attempt, sets the status to failed and '
-  'returns true. Call fail_job afterwards. Errors: MJ001 lease lost, MJ005 invalid payload.';
+  'Records why a scan failed. If p_retryable is false or this is the last attempt, returns true and sets the status '
+  'to failed. An earlier verdict is replaced only if p_retryable is false, so pass that for an error that the content '
+  'has caused. Call fail_job afterwards. Errors: MJ001 lease lost, MJ005 invalid payload.';

@@ -12,7 +12,15 @@ from jobrunner.kinds.errors import no_retry_for_bad_input
 from jobrunner.kinds.scan.clamd import CLAMD, Clamd, ClamdSettings
 from jobrunner.kinds.scan.db import Attachment, attachment_to_scan, fail_scan, record_scan
 from jobrunner.kinds.scan.scanner import Scanner, ScannerUnavailable, ScanRefused
-from jobrunner.kinds.scan.storage import BUCKET, DIR, ContentRefused, ContentUnavailable, DirectoryStorage, Storage
+from jobrunner.kinds.scan.storage import (
+    BUCKET,
+    DIR,
+    ContentRefused,
+    ContentUnavailable,
+    DirectoryStorage,
+    Storage,
+    WrongSize,
+)
 
 CHUNK_BYTES: Final = 64 << 10
 
@@ -59,6 +67,10 @@ def scan(job: Job, ctx: Context, scanner: Scanner, storage: Storage) -> None:
     except (ContentRefused, ScanRefused) as error:
         _record_failure(job, ctx, attachment, error, retryable=False)
         raise PermanentError(str(error)) from error
+    except WrongSize as error:
+        # An upload may still be completed. If it is not, an earlier verdict was about other content, and must go.
+        _record_failure(job, ctx, attachment, error, retryable=job.attempts < job.max_attempts)
+        raise
     except (ContentUnavailable, ScannerUnavailable) as error:
         _record_failure(job, ctx, attachment, error, retryable=True)
         raise
@@ -73,7 +85,7 @@ def _attachment(job: Job, ctx: Context) -> Attachment | None:
 
 
 def _whole(content: BinaryIO, size_bytes: int, ctx: Context) -> Iterator[bytes]:
-    """Read the content in pieces; raises ContentUnavailable unless it has `size_bytes`."""
+    """Read the content in pieces; raises WrongSize unless it has `size_bytes`."""
     length = 0
     while True:
         ctx.raise_if_cancelled()
@@ -83,7 +95,7 @@ def _whole(content: BinaryIO, size_bytes: int, ctx: Context) -> Iterator[bytes]:
             raise ContentUnavailable(f"the content cannot be read: {error.strerror}") from error
         length += len(piece)
         if length > size_bytes or (not piece and length != size_bytes):
-            raise ContentUnavailable(f"the content has {length} bytes or more, the attachment says {size_bytes}")
+            raise WrongSize(f"the content has {length} bytes or more, the attachment says {size_bytes}")
         if not piece:
             return
         yield piece

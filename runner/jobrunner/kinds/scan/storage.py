@@ -17,7 +17,11 @@ BUCKET: Final = "JOBRUNNER_S3_BUCKET"
 
 
 class ContentUnavailable(Exception):
-    """The content is missing, unreadable, or not as long as the attachment says. Another try may help."""
+    """The content is missing or unreadable. Another try may help."""
+
+
+class WrongSize(ContentUnavailable):
+    """The content is not as long as the attachment says."""
 
 
 class ContentRefused(Exception):

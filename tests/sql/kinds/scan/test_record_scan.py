@@ -141,3 +141,11 @@ def test_worker_has_the_privilege_and_other_logins_do_not(conn: Connection, conn
     assert record(connect(role="mdm_worker"), claimed, None)
     with refused("42501"):
         record(connect(role="mdm_producer"), claimed, None)
+
+
+def test_outage_at_the_last_attempt_keeps_an_earlier_verdict(conn, tenant):
+    attachment_id = attach(conn, tenant, "a.txt", 3, status="clean")
+    before = attachment(conn, attachment_id)
+    enqueue(conn, "virus_scan", {"attachment_id": str(attachment_id)}, tenant_id=tenant, max_attempts=1)
+    assert give_up(conn, claim_one(conn, "virus_scan"))
+    assert attachment(conn, attachment_id) == before
