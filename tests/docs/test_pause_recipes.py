@@ -1,15 +1,20 @@
 """The manual's pg_cron recipes for pausing a reindex."""
 
+import shutil
+import struct
+
+import psycopg
 import pytest
 
-from chaos.failover import pair
+from chaos.failover import PRIMARY, pair
 from devkit import devserver
 from docpages import blocks
 from factories.entities import chunk
 from factories.jobs import call, claim_one, make_tenant, status, value
 from factories.pauses import long_job
+from jobrunner import schema
 from runnerkit import eventually
-from servers.cluster import ROOT, missing
+from servers.cluster import ROOT, make_base, missing
 
 RECIPES = [block.text for block in blocks(ROOT / "docs/built-in-jobs/pausing.md") if block.needs_cron]
 AT_NIGHT, FOR_STANDBY = (recipe.split("$$")[1] for recipe in RECIPES)
@@ -75,3 +80,31 @@ def test_reindex_stops_while_a_standby_lags(connect):
         call(conn, "resume_kind", job_kind="reindex")
         admin.execute(FOR_STANDBY)
         assert claim_one(conn)["id"] == job_id
+
+
+@pytest.fixture
+def logical_dsn():
+    base = make_base()
+    server = devserver.start(base, options={**PRIMARY, "listen_addresses": "", "wal_level": "logical"})
+    yield server.dsn()
+    devserver.stop(server)
+    shutil.rmtree(base)
+
+
+@pytest.mark.slow
+def test_idle_logical_consumer_is_not_taken_for_a_standby(logical_dsn, connect):
+    schema.migrate(logical_dsn)
+    conn = connect(dsn=logical_dsn)
+    conn.execute("create table quiet (id int); create publication quiet for table quiet")
+    start = value(conn, "select lsn - '0/0' from pg_create_logical_replication_slot('cdc', 'pgoutput')")
+    consumer = psycopg.pq.PGconn.connect(psycopg.conninfo.make_conninfo(logical_dsn, replication="database").encode())
+    consumer.exec_(b"START_REPLICATION SLOT cdc LOGICAL 0/0 (proto_version '1', publication_names 'quiet')")
+    consumer.put_copy_data(struct.pack("!cQQQQ?", b"r", *[int(start)] * 3, 0, False))  # confirms its last change
+    consumer.flush()
+    while value(conn, "select pg_current_wal_lsn() - '0/0'") - start < 101 * 2**20:
+        conn.execute("select pg_logical_emit_message(true, 'test', ''), pg_switch_wal()")
+    lag = "select coalesce(max(pg_current_wal_lsn() - replay_lsn), 0) from pg_stat_replication"
+    eventually(lambda: value(conn, lag) > 100 * 2**20)
+    conn.execute(FOR_STANDBY)
+    consumer.finish()
+    assert reason(conn) is None
