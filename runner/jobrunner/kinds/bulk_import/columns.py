@@ -112,14 +112,7 @@ class ColumnMatcher:
         """Assign the columns. Raises ImportFileError if one is missing or appears twice."""
         header = table.header
         keys = self.key_positions(header)
-        ignore = (*self._options.ignore, *also_ignore)
-        ignored = {position for position, name in enumerate(header) if _is_among(name, ignore, header)}
-        # A name stands for all columns that have it, except those that are renamed by their number.
-        ignored |= {
-            position
-            for position, name in table.repeats.items()
-            if _is_among(name, ignore, header) and fold(header[position]) not in self._renamed
-        }
+        ignored = self._positions(table, (*self._options.ignore, *also_ignore))
         # A value beyond the last header may be a shifted cell, so Shape decides on it.
         last_named = max(position for position, name in enumerate(header) if name or position in keys)
         attributes: dict[int, Attribute] = {}
@@ -143,7 +136,7 @@ class ColumnMatcher:
         return Layout(keys, attributes, frozenset(ignored), [one.key for one in missing])
 
     def option_notes(self, table: Table, layout: Layout) -> list[str]:
-        """Name each column for which an option has no effect."""
+        """Name each column for which an option has no effect, or one that the user may not expect."""
         options = self._options
         present = set(map(fold, (*table.header, *table.field_names)))
         named = {"--ignore": options.ignore, "--rename": options.rename, "--unformatted": options.unformatted}
@@ -160,6 +153,12 @@ class ColumnMatcher:
                 notes.append(f"--rename has no effect on {name!r}, because that column is ignored")
             elif target != self._renamed[fold(name)]:
                 notes.append(f"--rename {name!r} is repeated, and only the last one counts")
+        for position in sorted(layout.ignored - self._positions(table, options.ignore) - set(layout.keys)):
+            if position in table.repeats and self._candidates(table.repeats[position]):
+                notes.append(
+                    f"--ignore-unknown skips column {position + 1}, which repeats {table.repeats[position]!r}; "
+                    f"if that is right, pass --ignore {table.header[position]!r}, and otherwise rename the column"
+                )
         return notes
 
     def erasure_warnings(self, header: Sequence[str], layout: Layout) -> list[str]:
@@ -182,6 +181,15 @@ class ColumnMatcher:
             f"the type has {listed([one.key for one in self._attributes])}; "
             "pass --rename COLUMN=ATTRIBUTE, --ignore COLUMN or --ignore-unknown"
         )
+
+    def _positions(self, table: Table, names: Collection[str]) -> set[int]:
+        """Return the columns that have one of these names, except repeats that are renamed by their number."""
+        header = table.header
+        return {position for position, name in enumerate(header) if _is_among(name, names, header)} | {
+            position
+            for position, name in table.repeats.items()
+            if _is_among(name, names, header) and fold(header[position]) not in self._renamed
+        }
 
     def _candidates(self, header: str) -> list[Attribute]:
         name = self._renamed.get(fold(header), header)

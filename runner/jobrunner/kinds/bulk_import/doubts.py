@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from jobrunner.kinds.bulk_import.keys import split_key
+from jobrunner.kinds.bulk_import.keys import key_part, split_key
 from jobrunner.kinds.bulk_import.rejects import ESCAPED
 from jobrunner.kinds.bulk_import.shape import ROUNDED
 
@@ -15,6 +15,7 @@ NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
 MARKED_DIGITS: Final = re.compile(r"'[0-9][0-9 ./-]*")
 GUARDED_WHITESPACE: Final = ("'\t", "'\r", "'\n")  # other exporters also guard these, since a formula may follow
 TOTAL: Final = re.compile(r"((grand |sub)?totals?|totale|totaal|sum|summe|gesamt(summe|ergebnis)?):?", re.IGNORECASE)
+ISO_DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 QUOTED_CHARACTERS: Final = 60
 
 Check = Callable[[str, Sequence[int], Sequence[Any]], str | None]  # gets a column's name, lines and cells
@@ -95,6 +96,17 @@ def _guarded_formula(column: str, lines: Sequence[int], cells: Sequence[Any]) ->
                     f"column {column!r}, line {line}: {_quoted(text)} is stored with its apostrophe; if the export "
                     "only added it to guard against formulas, remove such apostrophes from the whole column"
                 )
+    return None
+
+
+def regional_date_in_key(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:
+    """Point out the first date that is not in ISO form. Rewriting it would change the keys of earlier imports."""
+    for line, text in zip(lines, map(key_part, cells), strict=True):
+        if text and not ISO_DATE.fullmatch(text):
+            return (
+                f"column {column!r}, line {line}: the key keeps the date {_quoted(text)} as it is written, and "
+                "another spelling makes another entity; keep this file's spelling in every later import"
+            )
     return None
 
 

@@ -10,7 +10,7 @@ from itertools import islice, zip_longest
 from typing import Any, Final
 
 from jobrunner.kinds.bulk_import.columns import JSON_TYPES, ColumnMatcher, fold, listed
-from jobrunner.kinds.bulk_import.doubts import KEY_CHECKS, TEXT_CHECKS, Check, DoubtfulRows
+from jobrunner.kinds.bulk_import.doubts import KEY_CHECKS, TEXT_CHECKS, Check, DoubtfulRows, regional_date_in_key
 from jobrunner.kinds.bulk_import.header import LaterHeaders
 from jobrunner.kinds.bulk_import.keys import join_key, key_part
 from jobrunner.kinds.bulk_import.number_formats import ColumnFormat
@@ -206,6 +206,8 @@ class Reader:
             column_format.observe(batch.lines, batch.columns[position])
         checks = [(position, check) for position in self.layout.keys for check in KEY_CHECKS]
         for position, attribute in self.layout.attributes.items():
+            if attribute.data_type == "date" and position in self.layout.keys:
+                checks.append((position, regional_date_in_key))
             if position in self._spellings:
                 self._spellings[position].observe(batch.lines, self._values(batch, position))
             elif attribute.data_type == "text":

@@ -144,7 +144,7 @@ class Spelling:
         Raises ImportFileError if it matters and the evidence is missing, contradictory or weak.
         """
         if self._chosen is not None:
-            return []
+            return self._option_notes(self._chosen)
         proven = self._proven()
         for separator, doubt in self._ambiguous.items():
             if self._assumed is not None:
@@ -169,6 +169,18 @@ class Spelling:
         return [
             f"column {self._column!r} is read with {self._flag} {self._conventions[proven]}, "
             f"because line {proof.line} has {proof.text!r}"
+        ]
+
+    def _option_notes(self, chosen: int) -> list[str]:
+        """Return a note if the option settles ambiguous cells, although other cells contradict it."""
+        doubt = next(iter(self._ambiguous.values()), None)
+        proof = next(iter(self._proofs[1 - chosen].values()), None)
+        if doubt is None or proof is None:
+            return []
+        return [
+            f"column {self._column!r} is read with {self._flag} {self.convention}, so {doubt.text!r} in line "
+            f"{doubt.line} is {self._read(doubt.text)[chosen]}, although {proof.text!r} in line {proof.line} "
+            f"suggests {self._flag} {self._conventions[1 - chosen]}; check the option, or correct the column"
         ]
 
     def _proven(self) -> int | None:

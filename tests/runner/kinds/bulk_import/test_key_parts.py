@@ -51,7 +51,9 @@ def test_rejected_rows_keep_their_parts(conn, tenant, tmp_path):
     errors = imported(conn, text, key=KEY)
     assert errors[:2] == [NO_LAND, NO_LAND]
     assert errors[-1] == "the key is an error: #N/A"
-    corrected = corrected_rejects(conn, tmp_path, b",1,A", b"fr,1,A").replace(b"maybe", b"no").replace(b"#N/A", b"4")
+    corrected = corrected_rejects(conn, tmp_path, b",1,A", b"fr,1,A")  # A gets its missing land
+    corrected = corrected.replace(b"maybe", b"no")  # B gets a valid boolean
+    corrected = corrected.replace(b"#N/A", b"4")  # D gets a code instead of the spreadsheet's error
     imported(conn, corrected, key=KEY)
     assert stored(conn, "name") == {"fr|1": '"A"', r"d\|e|2": '"B"', "DE|3": '"C"', "de|4": '"D"'}
 
