@@ -2,7 +2,8 @@
 
 -- Returns the search vector of the first 100,000 characters of the strings and numbers in p_values.
 -- A tsvector holds at most 1 MB, and a character can take about 7 bytes. One huge entity must not fail its whole chunk.
--- As a subquery of its caller, this would be set up anew for each row that the trigger sees.
+-- This rare case is a function of its own, so that it costs nothing until it is called. As a subquery of its caller, it
+-- would be set up for each row that the trigger sees.
 create or replace function mdm._truncated_search_vector(p_values jsonb)
 returns tsvector
 language sql
@@ -80,8 +81,8 @@ $$;
 -- (blocked_at). Deleted rows are omitted.
 -- Never waits for a lock, so a reindex can neither deadlock nor hold up writers while it waits.
 --
--- A plan made for a small table may look for an id in any index that has that column. Only the primary key can also
--- give the order.
+-- Both lookups order by id, with sorting disabled, to make the planner use the primary key: no other index returns that
+-- order. Otherwise a plan that was made for a small table might scan all of another index that has the column.
 create or replace function mdm._try_lock_entities(p_ids uuid[], p_order uuid[], out locked uuid[], out blocked_at uuid)
 returns record
 language plpgsql
