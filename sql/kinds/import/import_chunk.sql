@@ -61,6 +61,8 @@ begin
   perform mdm._set_writing_job(p_job_id, v_import.id);
   if v_import.status = 'pending' or v_import.rows_total is null then
     rows_rejected := mdm._start_import(v_import);
+    perform mdm._report_import_progress(p_job_id, p_lease_no, v_import.id,
+      (select count(*)::int from mdm.aa_import_row r where r.import_id = v_import.id and r.status <> 'imported'));
     return next;
     return;
   elsif exists (select from mdm.aa_import_state s where s.import_id = v_import.id and s.progress is null) then
@@ -84,6 +86,7 @@ begin
     error = null,
     completed_at = null
   where i.id = v_import.id;
+  perform mdm._report_import_progress(p_job_id, p_lease_no, v_import.id, null);
   -- The report reads the whole upload. Unless that is small, it gets a call of its own, which locks no entity.
   is_last := v_rows = 0 or (v_rows < v_limit and v_until <= c_small_upload);
   if is_last then

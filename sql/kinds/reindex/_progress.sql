@@ -86,6 +86,19 @@ begin
 end
 $$;
 
+-- Saves and returns the position of a reindex, and reports its count as the job's progress.
+-- The progress has no total, because that would take a count of the entities.
+create or replace function mdm._save_reindex_position(p_job mdm.aa_job, p_position jsonb)
+returns jsonb
+language plpgsql
+as $$
+begin
+  perform mdm.save_step(p_job.id, p_job.lease_no, 'progress',
+    jsonb_build_object('done', p_position -> 'rows_rebuilt', 'total', null, 'note', 'entities checked'));
+  return mdm.save_step(p_job.id, p_job.lease_no, 'reindex', p_position);
+end
+$$;
+
 -- Returns the position of a reindex: its counts, its last row, and the transactions that it waits for. Saves a new one
 -- when a pass starts.
 -- The position is a step of the job. Each chunk saves it in the transaction that rebuilds its rows, so after a crash
@@ -113,7 +126,7 @@ begin
   if v_position ->> 'digest' = v_digest then
     return v_position || jsonb_build_object('type_digest', v_type_digest);
   end if;
-  return mdm.save_step(p_job.id, p_job.lease_no, 'reindex', jsonb_build_object(
+  return mdm._save_reindex_position(p_job, jsonb_build_object(
     'digest', v_digest, 'waits_for', mdm._entity_writers(p_job.tenant_id),
     'rows_rebuilt', 0, 'rows_changed', 0, 'chunks', 0, 'started_at', clock_timestamp()));
 end

@@ -8,9 +8,9 @@ as $$
   with gone as (
     delete from mdm.aa_job_step s
     where s.job_id = any (p_job_ids)
-      and s.name = 'reindex'
+      and s.name in ('reindex', 'progress')
     returning s.job_id)
-  select count(*)::int from gone;
+  select count(distinct g.job_id)::int from gone g;
 $$;
 
 comment on function mdm.forget_progress(bigint[]) is

@@ -76,7 +76,7 @@ begin
   if v_after <> '{}' then
     v_position := v_position || jsonb_build_object('after', v_after);
   end if;
-  perform mdm.save_step(p_job_id, p_lease_no, 'reindex', v_position || jsonb_build_object(
+  perform mdm._save_reindex_position(v_job, v_position || jsonb_build_object(
     'waits_for', '{}'::text[],
     'rows_rebuilt', (v_position -> 'rows_rebuilt')::bigint + rows_rebuilt,
     'rows_changed', (v_position -> 'rows_changed')::bigint + rows_changed,

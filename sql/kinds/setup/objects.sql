@@ -139,6 +139,7 @@ set mdm.objects_of_kinds = '
   routine _reject_import_row 3 aa_import int4 text;
   routine _reject_repeats 3 aa_import _int4 _int4;
   routine _render_event 2 int8 timestamptz;
+  routine _report_import_progress 4 int8 int8 uuid int4;
   routine _require_current_reader 1 aa_import;
   routine _require_import_access 0;
   routine _require_known_types 1 aa_import;
@@ -147,6 +148,7 @@ set mdm.objects_of_kinds = '
   routine _retry_after 1 float8;
   routine _revisit_dead_jobs 2 text jsonb;
   routine _save_position 2 text jsonb;
+  routine _save_reindex_position 2 aa_job jsonb;
   routine _scan_job 2 int8 int8;
   routine _search_vector 2 ddm_entity _text;
   routine _search_vector_function 0;

@@ -46,6 +46,7 @@
 \ir ../import/import_progress.sql
 \ir ../import/import_rejects.sql
 \ir ../import/_passes.sql
+\ir ../import/_progress.sql
 \ir ../import/enqueue_bulk_import.sql
 \ir ../import/import_blocker.sql
 \ir ../import/import_needs_whole_upload.sql
