@@ -174,6 +174,8 @@ DBOS: Final = Queue(
     needs="dbos",
     workloads=(*ORMS, "ten-steps"),
 )
+# It is no queue, and only the scenario `mail` measures it.
+NODEMAILER: Final = Queue("nodemailer", left="", title="Nodemailer", driver="nodemailer.cjs", variable="BENCH_NODE")
 NO_QUEUE: Final = Queue("no queue", "select count(*) from bench_backlog", "bench_backlog", driver="no_queue.py")
 
 
@@ -204,7 +206,8 @@ def _try_peer(bench: Bench, peer: Queue) -> bool:
     """Let a peer run one job, and print its version. If it cannot, print the reason and return False."""
     try:
         version = _installed_version(peer)
-        _run_one_job(bench, peer)
+        if peer is not NODEMAILER:
+            _run_one_job(bench, peer)
     except PeerError as error:
         print(f"bench: {peer.name} is left out: {error.reason}", file=sys.stderr, flush=True)
         return False

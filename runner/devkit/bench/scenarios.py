@@ -14,6 +14,7 @@ from fleets import fleet
 from incidents import incidents
 from kit import Bench
 from limits import limits
+from mails import mail
 from noops import drain
 from orm_jobs import orm, orm_backlog, orm_network
 from pickups import pickup
@@ -56,6 +57,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "sweep": sweep,
     "fan-out": fan_out,
     "platform": platform,
+    "mail": mail,
     "celery": celery,
     "customers": customers,
 }
