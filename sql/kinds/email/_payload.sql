@@ -82,6 +82,9 @@ begin
       perform mdm._refuse('MJ005', format('%s has no filename', v_what), null, c_form);
     elsif v_file - '{filename,content_type,content,content_id}'::text[] <> '{}' then
       perform mdm._refuse('MJ005', format('%s has an unknown key', v_what), null, c_form);
+    elsif v_file ->> 'content_type' is null then
+      perform mdm._refuse('MJ005', format('%s has no content_type', v_what), null,
+        'Pass a MIME type such as application/pdf, or application/octet-stream if you do not know it.');
     end if;
     perform mdm._check_email_line(v_file -> 'filename', 'filename of ' || v_what, 255);
     perform mdm._check_email_line(v_file -> 'content_type', 'content_type of ' || v_what, 255);
@@ -130,7 +133,11 @@ begin
   for v_name in select jsonb_object_keys(p_headers) loop
     if v_name !~* '^(X-[A-Za-z0-9_.-]{1,74}|In-Reply-To|References|Auto-Submitted|List-Id)$' then
       perform mdm._refuse('MJ005', format('the header %L is not allowed', left(v_name, 100)), null,
-        'Use In-Reply-To, References, Auto-Submitted, List-Id, or X- and up to 74 ASCII letters, digits and _ . -');
+        case
+          when v_name ~* '^List-Unsubscribe' then 'Pass unsubscribe_url, which sets this header.'
+          else 'Use In-Reply-To, References, Auto-Submitted, List-Id, or X- and up to 74 ASCII letters, digits '
+            'and _ . -'
+        end);
     end if;
     perform mdm._check_email_line(p_headers -> v_name, 'the value of the header ' || v_name);
     -- Programs parse the standard headers, so their values cannot be encoded.

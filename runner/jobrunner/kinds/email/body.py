@@ -11,7 +11,7 @@ from email.policy import SMTP
 from secrets import token_hex
 from typing import Final
 
-from jobrunner.kinds.email.headers import disposition_header, header
+from jobrunner.kinds.email.headers import disposition_header, header, type_header
 from jobrunner.kinds.email.payload import Attachment, Email
 
 # Not every server accepts 8-bit messages.
@@ -48,7 +48,7 @@ def _text(text: str, subtype: str) -> Part:
 
 def _file(attachment: Attachment, disposition: str) -> Part:
     part = [
-        header("Content-Type", attachment.content_type),
+        type_header(attachment.content_type, attachment.filename),
         header("Content-Transfer-Encoding", "base64"),
         disposition_header(disposition, attachment.filename),
     ]

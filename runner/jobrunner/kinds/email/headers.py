@@ -22,7 +22,9 @@ LONGEST_WORD: Final = 900
 PLAIN: Final = re.compile(r"(?! )(?!.*=\?)[ -~]*(?<! )")
 ATOMS: Final = re.compile(r"[\w!#$%&'*+/=?^`{|}~-]+( [\w!#$%&'*+/=?^`{|}~-]+)*")
 SINGLE_SPACE: Final = re.compile(r"(?<! ) (?! )")
-PLAIN_FILENAME: Final = re.compile(r"[\w .,()+-]+", re.ASCII)
+# Printable ASCII that needs no escape between quotes.
+PLAIN_FILENAME: Final = re.compile(r'(?!.*(=\?|["\\]))[ -~]+')
+NAME_PARAMETER: Final = re.compile(r"; ?name=", re.IGNORECASE)
 # The longest character takes 12 when it is encoded, and an encoded word adds 12 of its own.
 SHORTEST_ENCODED_WORD: Final = 24
 FILENAME_SECTION_CHARACTERS: Final = LONGEST_WORD // 12
@@ -53,8 +55,19 @@ def address_header(name: str, address: Address) -> bytes:
     return header(name, *_phrase(address.display_name), f"<{address.addr_spec}>")
 
 
+def type_header(content_type: str, filename: str) -> bytes:
+    """Return the header with a file's type. For readers without RFC 2231, it repeats a name that must be encoded.
+
+    RFC 2047 does not allow encoded words in a parameter, but those readers expect them.
+    """
+    if PLAIN_FILENAME.fullmatch(filename) or NAME_PARAMETER.search(content_type):
+        return header("Content-Type", content_type)
+    name = " ".join(_encoded_words(filename, LINE_CHARACTERS - len(' name=""')))
+    return header("Content-Type", f"{content_type};", *f'name="{name}"'.split())
+
+
 def disposition_header(disposition: str, filename: str) -> bytes:
-    """Return the header that names a file. Any but a simple name is encoded as in RFC 2231."""
+    """Return the header that names a file. A name that would need an escape is encoded as in RFC 2231."""
     if PLAIN_FILENAME.fullmatch(filename):
         return header("Content-Disposition", f"{disposition};", f'filename="{filename}"')
     size = FILENAME_SECTION_CHARACTERS

@@ -32,11 +32,15 @@ def log_in(smtp: smtplib.SMTP, settings: SmtpSettings) -> None:
     except smtplib.SMTPAuthenticationError as error:
         if is_session_limit(error.smtp_code, str(error)):
             raise SessionRefused(str(error)) from error
-        raise LoginRefused(f"{type(error).__name__}: {error}: {_advice(settings, str(error))}") from error
+        raise LoginRefused(
+            f"{type(error).__name__}: {error}: {_advice(settings, error.smtp_code, str(error))}"
+        ) from error
 
 
-def _advice(settings: SmtpSettings, reply: str) -> str:
+def _advice(settings: SmtpSettings, code: int, reply: str) -> str:
     """Name the settings that may have caused a refusal."""
+    if code // 100 == 4:
+        return "the refusal is temporary: if the server limits logins, set max_rate for email_send"
     if settings.token is None and "basic authentication" in reply.lower():  # the words of Microsoft 365
         return f"the provider does not accept passwords for this account: set {TOKEN_FILE} instead of {PASSWORD}"
     encrypt = f", and whether the server needs {TLS}=starttls" if settings.tls == "none" else ""

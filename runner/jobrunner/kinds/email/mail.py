@@ -14,6 +14,7 @@ class Mail:
     recipient: str
     subject: str
     pieces: tuple[bytes, ...]  # the encoded message. Each piece has whole lines, which end with CRLF
+    filenames: tuple[str, ...] = ()  # of its attachments
 
 
 class MailSession(Protocol):

@@ -29,8 +29,9 @@ def compose(payload: dict[str, Any], default_sender: Address, allowed_senders: C
         )
     try:
         shared = [*_shared_headers(email, sender), *encode_body(email)]
+        filenames = tuple(attachment.filename for attachment in email.attachments)
         return [
-            Mail(sender.addr_spec, to.addr_spec, email.subject, (address_header("To", to), *shared))
+            Mail(sender.addr_spec, to.addr_spec, email.subject, (address_header("To", to), *shared), filenames)
             for to in email.recipients
         ]
     except (MessageError, ValueError, IndexError) as error:

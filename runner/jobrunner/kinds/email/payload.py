@@ -152,6 +152,8 @@ def _attachment(given: Any, what: str) -> Attachment:
     filename = _line(given.get("filename"), f"`filename` of {what}", MAX_NAME_CHARACTERS)
     if not filename:
         raise PermanentError(f"`filename` of {what} must not be empty")
+    if given.get("content_type") is None:
+        raise PermanentError(f"{what} has no `content_type`: if you do not know it, use application/octet-stream")
     content_type = _line(given.get("content_type"), f"`content_type` of {what}", MAX_NAME_CHARACTERS)
     if not CONTENT_TYPE.fullmatch(content_type):
         raise PermanentError(f"`content_type` of {what} must be a MIME type other than multipart/* and message/*")
@@ -183,6 +185,8 @@ def _headers(given: Any) -> dict[str, str]:
 def _header_value(name: str, given: Any) -> str:
     if CUSTOM_HEADER.fullmatch(name):
         return _line(given, f"the header {name}")
+    if name.lower().startswith("list-unsubscribe"):
+        raise PermanentError(f"the header {name[:100]!r} is not allowed: use `unsubscribe_url`, which sets it")
     if name.lower() not in map(str.lower, STANDARD_HEADERS):
         raise PermanentError(f"the header {name[:100]!r} is not allowed: use X-..., {', '.join(STANDARD_HEADERS)}")
     value = _line(given, f"the header {name}")

@@ -8,6 +8,7 @@ an ordinary failure. Its retries give an operator days to repair an account.
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from typing import Final, Literal
 
 from jobrunner.kinds.email.mail import MailRefused, MailUnavailable, ProviderBusy, ProviderRefused, SessionRefused
@@ -29,6 +30,12 @@ MAIL_STATUS: Final = re.compile(r"[45]\.(1\.([12346]|10)|2\.3|3\.4|6\.\d+)\b|5\.
 # A disabled or full mailbox. After the message, that may be the one in which the provider keeps the sender's copy.
 MAILBOX_STATUS: Final = re.compile(r"[45]\.2\.[12]\b")
 MALWARE: Final = re.compile(r"\b(virus|malware)\b")
+ATTACHMENT_WORDS: Final = re.compile(r"\b(attachment|attached file|file ?(name|extension|type))s?\b")
+# With these, a reply that mentions attachments may be about the account or the provider's scanner.
+NOT_THE_FILE: Final = re.compile(
+    r"quota|spam|authenticat|unavailable|not available|is down|temporar|try again|time(d )?out"
+    r"|(unable to|cannot|could not|failed to) scan|scan\w* (fail|error)"
+)
 # The sender's address, the mail system, congestion, security and policy.
 PROVIDER_SIGNS: Final = re.compile(
     r"^[45]\.(1\.[78]|3\.\d+|4\.5|7\.\d+)\b|relay(ing| access)|authenticat|not verified|access denied"
@@ -52,7 +59,9 @@ def is_session_limit(code: int, text: str) -> bool:
     return code // 100 == 4 and SESSION_WORDS.search(text) is not None
 
 
-def refusal(stage: Stage, code: int, text: str, advice: str | None = None) -> MailRefused | MailUnavailable:
+def refusal(
+    stage: Stage, code: int, text: str, advice: str | None = None, filenames: Collection[str] = ()
+) -> MailRefused | MailUnavailable:
     """Return the error for a negative reply, with the advice unless the mail is to blame.
 
     The stage alone does not decide: many servers report a problem of the sender only at RCPT or after the message.
@@ -63,8 +72,7 @@ def refusal(stage: Stage, code: int, text: str, advice: str | None = None) -> Ma
         return SessionRefused(reply) if stage == "MAIL" else ProviderBusy(reply)
     if code == CLOSING or stage == "MAIL":
         return MailUnavailable(advised)
-    words = " ".join(ADDRESS.sub("", text.lower()).split())
-    match _blame(stage, code, words):
+    match _blame(stage, code, _words(text, filenames), has_seen_files=stage == "message" and bool(filenames)):
         case "mail":
             return MailRefused(reply, permanent=500 <= code <= 599)
         case "provider":
@@ -73,13 +81,24 @@ def refusal(stage: Stage, code: int, text: str, advice: str | None = None) -> Ma
             return MailRefused(advised, permanent=False)
 
 
-def _blame(stage: Stage, code: int, words: str) -> Literal["mail", "provider", "unclear"]:
+def _words(text: str, filenames: Collection[str]) -> str:
+    """Return the server's own words. What it quotes must not count, such as "daily" in the name daily.js."""
+    text = text.lower()
+    for name in filenames:
+        if re.search(r"\w\.\w", name):  # without an extension, it could be any word of the reply
+            text = re.sub(rf"(?<![\w.@/-]){re.escape(name.lower())}(?![\w@])", "attachment", text)
+    return " ".join(ADDRESS.sub("", text).split())
+
+
+def _blame(stage: Stage, code: int, words: str, *, has_seen_files: bool) -> Literal["mail", "provider", "unclear"]:
     """Go through the evidence from the strongest to the weakest."""
     if stage == "DATA" or code in AUTHENTICATION or SENDER_WORDS.search(words):
         return "provider"
     if MAIL_STATUS.match(words) or (stage == "RCPT" and MAILBOX_STATUS.match(words)):
         return "mail"
     if code >= 500 and MALWARE.search(words):  # a temporary reply means that the provider's scanner is down
+        return "mail"
+    if code >= 500 and has_seen_files and ATTACHMENT_WORDS.search(words) and not NOT_THE_FILE.search(words):
         return "mail"
     if PROVIDER_SIGNS.search(words):
         return "provider"

@@ -79,7 +79,7 @@ class SmtpSession:
         text = answer[1].decode("utf-8", "replace").replace("\x00", "")
         if code // 100 == (3 if stage == "DATA" else 2):  # only the first digit counts: RFC 5321, 4.3.2
             return f"{code} {text}"
-        error = refusal(stage, code, text, _advice(self._settings, mail, stage, code, text))
+        error = refusal(stage, code, text, _advice(self._settings, mail, stage, code, text), mail.filenames)
         if isinstance(error, MailRefused):
             with suppress(OSError, smtplib.SMTPException):  # a server that hangs up now has answered all the same
                 self._smtp.rset()

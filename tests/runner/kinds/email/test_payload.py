@@ -74,6 +74,21 @@ def test_both_refuse_an_invalid_payload_without_quoting_its_secrets(conn, tenant
         assert "secret" not in str(caught.value)
 
 
+@pytest.mark.parametrize(
+    ("changed", "remedy"),
+    [
+        ({"attachments": [{"filename": "a", "content": ""}]}, "application/octet-stream"),
+        ({"headers": {"list-unsubscribe": "<https://example.org>"}}, "unsubscribe_url"),
+    ],
+)
+def test_both_name_the_remedy(conn, tenant, changed, remedy):
+    with pytest.raises(PermanentError, match=remedy):
+        read_payload(GOOD | changed)
+    with refused("MJ005") as caught:
+        call(conn, "enqueue_email", tenant_id=tenant, payload=GOOD | changed)
+    assert remedy in caught.value.diag.message_hint
+
+
 def test_send_email_accepts_an_encoded_word_that_only_seems_to_have_a_line_break(conn, tenant):
     subject = "=?utf-16be?b?Tgo=?="  # U+4E0A
     [row] = call(conn, "send_email", tenant_id=tenant, to=["a@example.org"], subject=subject, text="t")
