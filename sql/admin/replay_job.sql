@@ -16,7 +16,8 @@ begin
   perform mdm.require_isolation();
   perform mdm._lock_schedule_of_run(p_job_id);
   v_job := mdm._lock_for_admin(p_job_id, array['dlq', 'failed']::mdm.job_status[], 'replayed',
-    'Only dead (dlq) and cancelled (failed) jobs can be replayed. To repeat a done job, enqueue a new one.');
+    'Only dead (dlq) and cancelled (failed) jobs can be replayed. To repeat a done job, enqueue a new one with '
+    'its original payload. Do not copy a payload that shows "[redacted]": the new job would get that text.');
   v_newer_id := mdm._superseding_job(v_job);
   if v_newer_id is not null then
     perform mdm._raise('MJ004', format('job %s is superseded by %s', p_job_id, v_newer_id),

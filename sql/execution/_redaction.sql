@@ -26,71 +26,14 @@ as $$
 $$;
 
 -- Returns an error, traceback or note of a job without the values that its kind redacts.
--- An error may quote a value in any form, so two rules apply. First, the lines in which PostgreSQL and SQLAlchemy list
--- rows and parameters are dropped, with all that follows them up to the next exception of a traceback. Second, each
--- secret value is replaced in the remaining text. The secrets are collected from everything that a run receives: the
--- payload, the context, the job's steps and the outcomes of its waits.
 create or replace function mdm._redact_error(p_job_id bigint, p_text text)
 returns text
 language plpgsql
 stable
 parallel safe
--- The planner expects a thousand rows of each nested function, and would spend seconds on JIT.
-set jit = off
 as $$
-declare
-  -- A value that is shorter than this is replaced only where it is a whole word.
-  c_distinct_length constant int := 4;
-  -- The error may have been truncated in the middle of a long value. Such a value is recognized by this many of its
-  -- first characters.
-  c_start_length constant int := 32;
-  v_values text[];
-  v_value text;
-  -- A prefix such as "HandlerTimeout: " names the error. It is never redacted, because runners read it.
-  v_name text := coalesce(substring(p_text from '^\w+: '), '');
-  v_text text := substr(p_text, length(v_name) + 1);
 begin
-  select array(
-    select v.text
-    from (
-      values (j.payload), (j.context)
-      union all
-      select s.value from mdm.aa_job_step s where s.job_id = j.id
-      union all
-      select w.outcomes from mdm.aa_job_wait w where w.job_id = j.id) i (input)
-    -- A value that is longer than the text can only be recognized by its start.
-    cross join lateral unnest(mdm._redacted_values(i.input, k.redact, length(p_text) + c_start_length)) r (text)
-    -- In the reason for a dropped result, the runner writes a question mark for each character that is not ASCII.
-    -- Converting a long value in the same way is slow, so do it only if the text has a question mark.
-    cross join lateral (
-      values (r.text),
-        (case when strpos(p_text, '?') > 0 then regexp_replace(r.text, '[^[:ascii:]]', '?', 'g') end)) v (text)
-    where strpos(p_text, left(v.text, c_start_length)) > 0
-    group by v.text
-    order by length(v.text) desc)
-  into v_values
-  from mdm.aa_job j
-  cross join lateral (select a.redact from mdm.aa_job_kind a where a.job_kind = j.job_kind and a.redact <> '{}') k
-  where j.id = p_job_id;
-  if not found or p_text is null then
-    return p_text;
-  end if;
-
-  v_text := regexp_replace(v_text,
-    '\n(DETAIL:|CONTEXT:|QUERY:|LINE \d+:|\[SQL:)((?!\n\n(The above exception|During handling of)).)*', '', 'g');
-  foreach v_value in array v_values loop
-    if length(v_value) >= c_distinct_length then
-      v_text := replace(v_text, v_value, chr(1));
-      if length(v_value) > c_start_length and strpos(v_text, left(v_value, c_start_length)) > 0 then
-        v_text := split_part(v_text, left(v_value, c_start_length), 1) || chr(1);
-      end if;
-    else
-      v_text := regexp_replace(v_text, '(?<!\w)' || regexp_replace(v_value, '([^\w])', '\\\1', 'g') || '(?!\w)',
-        chr(1), 'g');
-    end if;
-  end loop;
-  -- chr(1) has stood for "[redacted]" so far, because a later value could have matched a part of that word.
-  return v_name || replace(v_text, chr(1), '[redacted]');
+  return (mdm.redact_texts(p_job_id, array[p_text]))[1];
 end
 $$;
 

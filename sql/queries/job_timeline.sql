@@ -47,7 +47,8 @@ begin
       from mdm.find_entries(p_job_id) e
       where not v_partial
       union all
-      select a.occurred_at, a.action::text, mdm._audited_login(a.session_role, a.payload), a.payload
+      select a.occurred_at, a.action::text, mdm._audited_login(a.session_role, a.payload),
+        a.payload || jsonb_build_object('provider_reply', mdm._redact_error(p_job_id, a.payload ->> 'provider_reply'))
       from mdm.aa_audit_log a
       where v_partial
         and a.object_type = 'job'
@@ -93,7 +94,8 @@ begin
           else regexp_replace(a.action, '^job_', '')
         end,
         null, case when a.action not in ('job_done', 'job_dlq') then a.actor end,
-        coalesce(a.payload ->> 'reason', 'superseded by job ' || (a.payload ->> 'superseded_by'))
+        coalesce(a.payload ->> 'reason', 'superseded by job ' || (a.payload ->> 'superseded_by'),
+          a.payload ->> 'provider_reply', a.payload ->> 'found')
       from audit a
       where a.action <> 'job_enqueued' or a.payload ? 'updated'
       union all
@@ -127,9 +129,10 @@ $$;
 comment on function mdm.job_timeline(bigint, boolean) is
   'Returns the events of a job in order: enqueued, updated, made_due, started (latest attempt only), step (detail is '
   'its name), signal (its key; at most 1,000), failed (the error), continues and continued (the ID of the previous or '
-  'next job of its workflow), done, dead, stopped, replayed, and any other audited action. actor is the worker, or the '
-  'login and any person on whose behalf it acted. A signal that was sent before the job was enqueued has the time of '
-  'the enqueue. Attempts count from 1 again after a wait or a replay. '
+  'next job of its workflow), done, dead, stopped, replayed, and any other audited action (its reason, a provider''s '
+  'redacted reply, or what a scanner has found). actor is the worker, or the login and any person on whose behalf it '
+  'acted. A signal that was sent before the job was enqueued has the time of the enqueue. '
+  'Attempts count from 1 again after a wait or a replay. '
   'If more than 100,000 audit rows were written during the job''s life, and the log has no index on object_id, earlier '
   'replays and cancellations may be missing and the last event is "partial"; pass p_full_audit to read them all. '
   'Returns no rows if the job does not exist.';

@@ -957,6 +957,7 @@ set mdm.objects_of_engine = '
   routine recover_crash 1 text;
   routine recover_runner 1 text bool;
   routine recover_stale_jobs 0 int4;
+  routine redact_texts 2 int8 _text;
   routine register_job_kind 1 text jsonb uuid;
   routine release_claims 1 text _int8;
   routine release_job 2 int8 int8 interval text;

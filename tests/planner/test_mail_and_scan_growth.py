@@ -64,6 +64,27 @@ def test_mail_costs_the_same_for_the_last_recipient_and_beside_a_long_log(make_d
         assert_flat(small=before, large=after)
 
 
+def test_listing_mail_costs_the_same_beside_a_long_log(make_database, statistics):
+    conn = make_database()()
+    tables = ("aa_email_log", "aa_email_suppression")
+    job_id = enqueue(conn, "email_send", tenant_id=OURS)
+    send(conn, claim_one(conn, "email_send"), 0)
+    searches = [{"address": "To0@example.org"}, {"address": "Ada@example.org", "limit": 3}, {"job_id": job_id}]
+
+    def search():
+        return [measure(conn, "list_emails", tenant_id=OURS, **which) for which in searches]
+
+    conn.execute("vacuum mdm.aa_email_log, mdm.aa_email_suppression")
+    with loading(conn, statistics, *tables):
+        conn.execute(MAILS, {"tenant": OURS, "first": 1, "last": 3})
+    *_, small = [search() for _ in range(WARM_UP)]
+    with loading(conn, statistics, *tables):
+        conn.execute(MAILS, {"tenant": OURS, "first": 4, "last": 5000})
+    *_, large = [search() for _ in range(2)]
+    for before, after in zip(small, large, strict=True):
+        assert_flat(small=before, large=after)
+
+
 def scan(conn):
     attach(conn, OURS, "a.txt", 3)
     job = claim_one(conn, "virus_scan")

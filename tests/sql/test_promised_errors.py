@@ -242,6 +242,10 @@ CASES = {
         "MJ003": (DISABLE, "'{tenant}', jsonb_build_object('to', array['a@example.org'], 'subject', '', 'text', '')"),
         "MJ005": "'{tenant}', null",
     },
+    "list_emails": {
+        "MJ005": "",
+        "MJ007": ("update mdm.aa_job_kind set redact = array['to'] where job_kind = 'email_send'", "'a@example.org'"),
+    },
     "send_email": {
         "MJ003": (DISABLE, "'{tenant}', array['a@example.org'], 'Hello', 'text'"),
         "MJ005": "'{tenant}', null, null",

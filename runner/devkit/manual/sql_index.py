@@ -67,7 +67,7 @@ ENGINE: Final = {
     ),
     "Write jobs in SQL": (
         "run_sql_jobs run_sql_job_step sql_job_kinds write_audit bound_tenants backoff cut_bytes lock_holders "
-        "note_upkeep require_isolation require_visible_rows"
+        "note_upkeep require_isolation require_visible_rows redact_texts"
     ),
     "Used by the runner": (
         "job_schema_version job_schema_revision job_kind_settings get_redacted_keys rate_limits check_tenants "
@@ -83,7 +83,10 @@ ENGINE: Final = {
 }
 
 KINDS: Final = {
-    "Email": "send_email enqueue_email mark_email record_email record_email_sent settle_emails check_suppression_list",
+    "Email": (
+        "send_email enqueue_email list_emails mark_email record_email record_email_sent settle_emails "
+        "check_suppression_list"
+    ),
     "Webhooks": (
         "list_webhook_endpoints enable_webhook_endpoint replay_deliveries visible_url "
         "enqueue_outbox_dispatch check_webhook_endpoint claim_webhooks claim_deliveries record_deliveries "

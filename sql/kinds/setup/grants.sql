@@ -10,6 +10,7 @@ grant execute on function
   mdm.record_email_sent(bigint, bigint, text, text),
   mdm.record_email(bigint, bigint, text, text, text)
 to mdm_worker;
+grant execute on function mdm.list_emails(text, bigint, uuid, int) to mdm_monitor, mdm_admin;
 
 -- bulk_import
 grant execute on function

@@ -20,6 +20,8 @@ begin
         '\\u2028\\u2029\\u202f\\u205f\\u2060\\u3000\\ufeff]''::text, ''''::text, ''g''::text), ''.0''::text), '
         'tenant_id, entity_type_id)',
         'each import with a new key reads all keys of its tenant and type'),
+      ('aa_email_log', 'ix_aa_email_log_recipient', 'btree (lower(recipient), job_id)',
+        'a search for the mail to an address reads the whole log'),
       ('aa_import', 'ix_aa_import_history', 'btree (tenant_id, entity_type_id, status, completed_at)',
         'each chunk of an import reads all earlier imports of its tenant or type')
     ) w (table_name, name, definition, drawback)

@@ -8,6 +8,7 @@ set mdm.objects_of_kinds = '
   relation aa_import_state_pkey;
   relation aa_webhook_gone_pkey;
   relation aa_webhook_id_cutover_pkey;
+  relation ix_aa_email_log_recipient aa_email_log;
   relation ix_aa_email_log_tenant aa_email_log;
   relation ix_aa_email_suppression_tenant aa_email_suppression;
   relation ix_aa_import_entity_type aa_import;
@@ -211,6 +212,7 @@ set mdm.objects_of_kinds = '
   routine import_rejected_rows 1 uuid;
   routine import_rejects 1 uuid;
   routine import_targets 0;
+  routine list_emails 0 text int8 uuid int4;
   routine list_imports 0 uuid uuid int4;
   routine list_webhook_endpoints 0;
   routine lock_index_builds 0;

@@ -26,6 +26,7 @@
 \ir ../email/record_email_sent.sql
 \ir ../email/settle_emails.sql
 \ir ../email/check_suppression_list.sql
+\ir ../email/list_emails.sql
 
 -- [retention]
 \ir ../email/_purge_email_log.sql
