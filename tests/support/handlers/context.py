@@ -69,6 +69,9 @@ class LentContext:
             self._before_commit(self.chunks)
         self.finished = chunk.finishes
 
+    def progress(self, done: int, total: int | None = None, note: str | None = None) -> None:
+        """Nobody watches."""
+
     def give_way(self) -> None:
         """No other job is waiting."""
 

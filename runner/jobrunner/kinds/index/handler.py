@@ -62,6 +62,7 @@ def _next_steps(job: Job, ctx: Context, ddl: Ddl) -> list[IndexStep]:
         with no_retry_for_bad_input(), ctx.chunk() as chunk:
             steps = sync_index(chunk.connection, job)
             if not steps:
+                ctx.progress(1, 1, "the index is up to date")
                 ddl.unlock()  # the commit frees the lock key, and the next job must find the table free
                 chunk.finish()
             return steps
@@ -80,6 +81,7 @@ def _run(job: Job, ctx: Context, ddl: Ddl, steps: list[IndexStep]) -> bool:
     """Run the statements; returns whether the job is finished."""
     for step in steps:
         watch = _Watch(job, ctx, ddl, step)
+        watch.report()
         try:
             ddl.run(step.statement, watch)
         except _NotWanted:
@@ -92,7 +94,7 @@ def _run(job: Job, ctx: Context, ddl: Ddl, steps: list[IndexStep]) -> bool:
 
 
 class _Watch:
-    """Called while a statement runs. Ends it when the job is cancelled or the index is no longer wanted."""
+    """Called while a statement runs. Reports its progress, and ends it if the job or index is no longer wanted."""
 
     def __init__(self, job: Job, ctx: Context, ddl: Ddl, step: IndexStep) -> None:
         self._job = job
@@ -112,9 +114,15 @@ class _Watch:
             raise _NotWanted
         self._unblocked_checks = 0 if pids else self._unblocked_checks + 1
         blocker = ", ".join(f"the transaction of pid {pid}" if pid else "a prepared transaction" for pid in pids)
+        self.report(blocker)
         if blocker and blocker != self._blocker:
             self._blocker = blocker
             self._ctx.logger.info("index_build_waits", extra={"blocker": blocker})
+
+    def report(self, blocker: str = "") -> None:
+        """Report what the statement is doing, or waiting for, as the job's progress."""
+        work = "building the index" if self._step.is_build else "updating the index"
+        self._ctx.progress(0, None, f"waiting for {blocker}" if blocker else work)
 
     def blocker_behind(self, error: psycopg.Error) -> str | None:
         """Return what the statement was waiting for, if the error only means that it has waited too long."""

@@ -74,7 +74,10 @@ def scan(job: Job, ctx: Context, scanner: Scanner, storage: Storage) -> None:
     except (ContentUnavailable, ScannerUnavailable) as error:
         _record_failure(job, ctx, attachment, error, retryable=True)
         raise
-    if not record_scan(ctx.connection(), job, attachment, _storable(found)):
+    found = _storable(found)
+    if found is not None:
+        ctx.logger.warning("malware_found", extra={"attachment_id": job.payload["attachment_id"], "found": found})
+    if not record_scan(ctx.connection(), job, attachment, found):
         ctx.logger.info("attachment_has_changed")
 
 
