@@ -13,6 +13,7 @@ from jobrunner.util.json_depth import check_depth
 
 UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 SHOWN_WARNINGS: Final = 3
+ABANDONING: Final = ("stop", "discard")  # the actions that leave a job's work unfinished
 CASCADING: Final = ("stop", "discard", "replay")  # the actions that also change the children of a workflow
 
 
@@ -81,6 +82,12 @@ def replay_warnings(notes: Sequence[Any]) -> list[str]:
         if len(alike) > SHOWN_WARNINGS:
             lines[-1] += f" (and {len(alike) - SHOWN_WARNINGS:,} more like this)"
     return lines
+
+
+def import_warning(job_ids: Sequence[int]) -> str:
+    """Say what cancelling or discarding these import jobs does not undo."""
+    subject = f"job {job_ids[0]} is an import" if len(job_ids) == 1 else f"{len(job_ids):,} of these jobs are imports"
+    return f"{subject}: rows that were already stored stay, and their old values are not restored"
 
 
 def with_children(verb: str, children: int) -> str:

@@ -5,21 +5,23 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Annotated, Any, Final, NamedTuple
 
 import psycopg
 import typer
+from psycopg.errors import InsufficientPrivilege
 
 from jobrunner.cli.filters import warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import cell, show
 from jobrunner.cli.workflows import replay_notes
 from jobrunner.db.call import Call
-from jobrunner.db.queries.operator import count_affected_children, get_job
+from jobrunner.db.queries.operator import count_affected_children, get_job, unfinished_imports
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError
-from jobrunner.formatting import CASCADING, replay_warnings, with_children
+from jobrunner.formatting import ABANDONING, CASCADING, import_warning, replay_warnings, with_children
 
 JOB_ERROR_CLASS: Final = "MJ"  # these SQLSTATEs refuse one job, and leave the others possible
 SHOWN: Final = 20  # more jobs than this are counted instead of listed
@@ -51,8 +53,9 @@ def one_by_one(
         states = [row for job_id in jobs for row in session.run(get_job(job_id=job_id)) or [(job_id, *gone)]]
         show(["job_id", "kind", "tenant", "status", "attempts", "last_error"], states, as_json=as_json)
         _warn(notes)
-        if not confirmed(f"{_word(verb)} {jobs_text(len(jobs))}{_children(session, verb, jobs)}?"):
-            return
+    _warn_of_imports(session, verb, jobs)
+    if not yes and not confirmed(f"{_word(verb)} {jobs_text(len(jobs))}{_children(session, verb, jobs)}?"):
+        return
     outcomes = [_outcome(session.run, job_id, act(job_id)) for job_id in jobs]
     advice = {note.job_id: note.detail for note in notes if note.reason == "parent dead" and note.job_id in jobs}
     advised = [found._replace(remedy=found.remedy or advice.get(found.job_id)) for found in outcomes]
@@ -77,12 +80,13 @@ def in_bulk(
     """Show the jobs that match, ask, then act on them; with --yes act at once. `none` is printed if none matches."""
     warn_of_unknown_kind(session, filter.get("job_kind"))
     call = partial(act, filter, limit=limit)
-    planned = session.run(call(dry_run=True)) if verb == "replay" or not yes else []
+    planned = session.run(call(dry_run=True)) if verb in CASCADING or not yes else []
     changed = [job_id for job_id, outcome in planned if outcome.startswith("would_")]
     if not yes:
         _show_outcomes(planned, limit, none, as_json=as_json)
     if verb == "replay":
         _warn(replay_notes(session, changed))
+    _warn_of_imports(session, verb, changed)
     if not yes:
         count = len(changed)
         which = jobs_text(count) if count == len(planned) else f"{count} of these {jobs_text(len(planned))}"
@@ -120,6 +124,12 @@ def _children(session: Session, verb: str, job_ids: Sequence[int]) -> str:
 def _warn(notes: Sequence[Any]) -> None:
     for line in replay_warnings(notes):
         typer.echo(f"warning: {cell(line, cut=None)}", err=True)
+
+
+def _warn_of_imports(session: Session, verb: str, job_ids: Sequence[int]) -> None:
+    with suppress(InsufficientPrivilege):  # the login may have been granted only the function that acts
+        if verb in ABANDONING and (imports := session.run(unfinished_imports(job_ids))):
+            typer.echo(f"warning: {import_warning(imports)}", err=True)
 
 
 def _is_interactive() -> bool:

@@ -15,7 +15,7 @@ from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries import cool_downs, dashboard, limits, operator, webhooks
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
-from jobrunner.formatting import CASCADING, pause_effect, replay_warnings, signal_value
+from jobrunner.formatting import ABANDONING, CASCADING, import_warning, pause_effect, replay_warnings, signal_value
 from jobrunner.web import tenancy
 from jobrunner.web.formats import plural
 from jobrunner.web.logins import Login
@@ -59,7 +59,7 @@ class Result:
     job_ids: list[int]
     notes: list[str]
     children: int = 0  # of workflows, which are cancelled or replayed with them
-    warnings: Sequence[str] = ()  # what a replay does not put right
+    warnings: Sequence[str] = ()  # what a replay does not put right, or a cancellation does not undo
 
 
 ACTIONS: Final = {
@@ -275,10 +275,12 @@ def _count_children(login: Login, verb: str, job_ids: Sequence[int]) -> int:
 
 
 def _warnings(login: Login, verb: str, job_ids: Sequence[int]) -> list[str]:
-    if verb != "replay" or "explain_replay" not in login.who.may:
-        return []
-    notes = login.act(operator.explain_replay(job_ids), keep=False)
-    return [f"{line[0].upper()}{line[1:]}." for line in replay_warnings(notes)]
+    lines = []
+    if verb == "replay" and "explain_replay" in login.who.may:
+        lines = replay_warnings(login.act(operator.explain_replay(job_ids), keep=False))
+    elif verb in ABANDONING and (imports := login.act(operator.unfinished_imports(job_ids), keep=False)):
+        lines = [import_warning(imports)]
+    return [f"{line[0].upper()}{line[1:]}." for line in lines]
 
 
 def _send_signal(login: Login, verb: str, fields: Mapping[str, str]) -> str:

@@ -29,6 +29,14 @@ def plural(count: int, noun: str, estimated: bool = False) -> str:
     return f"{number(count, estimated)} {noun}{'' if count == 1 else 's'}"
 
 
+def progress(done: str | None, total: str | None, note: str | None) -> str:
+    """Format a job's progress: "1,200 of 5,000: importing". A job that has nothing to count shows only its note."""
+    if done == "0" and not total and note:
+        return note
+    count = " of ".join(f"{int(each):,}" if each.isdecimal() else each for each in (done, total) if each)
+    return ": ".join(part for part in (count, note) if part)
+
+
 def keep_end(name: str, length: int) -> str:
     """Shorten a dotted name from its start, because the names of one module differ only at their end."""
     return name if len(name) <= length else f"…{name[1 - length :]}"

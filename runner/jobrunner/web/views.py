@@ -14,7 +14,7 @@ from jobrunner.db.queries import dashboard, inspect, limits, operator, webhooks
 from jobrunner.db.queries import tenants as tenant_queries
 from jobrunner.db.queries.cool_downs import list_cool_downs
 from jobrunner.errors import JobrunnerError
-from jobrunner.web import actions, search, tenancy, timelines, workflows
+from jobrunner.web import actions, formats, mails, search, tenancy, timelines, workflows
 from jobrunner.web.alerts import alerts, unfolded
 from jobrunner.web.charts import charts
 from jobrunner.web.logins import Login
@@ -105,6 +105,8 @@ def jobs(login: Login, fields: Fields) -> Page:
     filter = search.filter_of(fields)
     terms = {key: fields[key] for key in (*search.SEARCH_KEYS, "in") if fields.get(key)}
     page = search.find(login, fields) if choice.candidates is None else search.Page([], None, timed_out=False)
+    found_mails = mails.of_search(login, fields) if choice.candidates is None else None
+    is_slow = page.timed_out or (found_mails is not None and found_mails.is_slow)
     bulk = {key: filter[key] for key in filter if key != "status"}
     return "jobs.html", {
         **(_tenant_details(login, choice.tenant.tenant_id, page.jobs) if choice.tenant else {}),
@@ -112,6 +114,7 @@ def jobs(login: Login, fields: Fields) -> Page:
         "candidates": choice.candidates,
         "same_name": [] if "tenant" in filter or "in" in terms else tenancy.search(login, terms.get("q", "")),
         "page": page,
+        "mails": found_mails,
         "rounds": min(int(fields.get("rounds", search.AUTOMATIC_ROUNDS)), search.AUTOMATIC_ROUNDS),
         "form": {key: fields[key] for key in filter} | terms,
         "bulk": {} if terms.keys() & search.SEARCH_KEYS else bulk,
@@ -120,7 +123,7 @@ def jobs(login: Login, fields: Fields) -> Page:
         "same_id": login.ask(dashboard.show_job(int(job_id[2]))) if job_id else [],
         "all_kinds": [kind.job_kind for kind in login.ask_seldom(dashboard.job_kinds())],
         "scopes": search.SCOPES,
-        "refreshable": not fields.get("before") and not page.timed_out,  # a long search is too costly to repeat
+        "refreshable": not fields.get("before") and not is_slow,  # a long search is too costly to repeat
     }
 
 
@@ -136,8 +139,12 @@ def job(login: Login, fields: Fields) -> Page:
     shown = {text for event in timeline or () for text in (event.detail, f"stopped: {event.detail}")}
     workflow = workflows.troubled_first(login.ask(dashboard.job_workflow(job_id)))
     entries = timelines.entries(job_id, timeline or (), workflow)
+    recipients = mails.of_job(login, job)
     return "job.html", {
         "job": job,
+        "mails": recipients,
+        "malware": next((each.detail for each in entries if each.event == "attachment_scanned" and each.detail), None),
+        "progress": formats.progress(job.progress_done, job.progress_total, job.progress_note),
         "reasons": _reasons(login, job),
         "timeline": timeline,
         "entries": entries,
@@ -149,7 +156,7 @@ def job(login: Login, fields: Fields) -> Page:
         "child_statuses": workflows.child_statuses(workflow),
         "summaries": workflows.summaries(login, workflow),
         "json_characters": dashboard.JSON_CHARACTERS,
-        "refreshable": not full_audit and timeline is not None,
+        "refreshable": not full_audit and timeline is not None and not (recipients and recipients.is_slow),
     }
 
 

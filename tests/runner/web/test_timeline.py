@@ -61,8 +61,8 @@ def test_steps_follow_the_start_and_progress_is_no_event(app):
 
     job_id = app.start(export)
     app.run(job_id)
-    assert app.timeline(job_id) == ["Enqueued", "Attempt 1 started", *["Step completed"] * 3, "Done"]
-    assert re.findall(r"Step completed: (\D+) \d", app.page(job_id)) == ["the longest name", "b", "a"]
+    assert app.timeline(job_id) == ["Enqueued", "Attempt 1 started", *["Step saved"] * 3, "Done"]
+    assert re.findall(r"Step saved: (\D+) \d", app.page(job_id)) == ["the longest name", "b", "a"]
     assert ONLY_LATEST not in app.page(job_id)
 
 
@@ -74,7 +74,7 @@ def test_released_job_resumes_after_its_steps(app):
 
     job_id = app.start(export)
     app.run(job_id)
-    assert app.timeline(job_id) == ["Enqueued", "Step completed", "Resumed", "Done"]
+    assert app.timeline(job_id) == ["Enqueued", "Step saved", "Resumed", "Done"]
     assert ONLY_LATEST in app.page(job_id)
 
 
@@ -91,7 +91,7 @@ def test_workflow_shows_its_waits_and_why_its_attempts_begin_again(app, conn):
     send(conn, "review")
     app.run(job_id)
     assert app.timeline(job_id) == [
-        *("Enqueued", "Attempt 1 failed", "Attempt 2 failed", "Step completed"),
+        *("Enqueued", "Attempt 1 failed", "Attempt 2 failed", "Step saved"),
         *("Began to wait", "Signal arrived", "Began to sleep", "Resumed", "Done"),
     ]
     assert RECOUNT in app.page(job_id)
@@ -114,7 +114,7 @@ def test_cancellation_ends_the_timeline(app, conn):
 
     job_id = app.start(export)
     app.run(job_id, until="failed")
-    assert app.timeline(job_id) == ["Enqueued", "Attempt 1 started", "Step completed", "Cancelled"]
+    assert app.timeline(job_id) == ["Enqueued", "Attempt 1 started", "Step saved", "Cancelled"]
     assert "stop" not in app.page(job_id).lower()
 
 

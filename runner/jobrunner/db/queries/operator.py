@@ -148,6 +148,18 @@ def explain_replay(job_ids: Sequence[int]) -> Call[list[Any]]:
     return function_call("explain_replay", list, "job_id, reason, detail", job_ids=list(job_ids))
 
 
+def unfinished_imports(job_ids: Sequence[int]) -> Call[list[int]]:
+    """Return those of these jobs that are built-in imports, unless they are done."""
+    return Call(
+        """select array(
+             select job_id
+             from mdm.v_job
+             where job_id = any (%(job_ids)s::bigint[]) and job_kind = 'bulk_import' and status <> 'done')""",
+        value,
+        {"job_ids": list(job_ids)},
+    )
+
+
 def replay_jobs(filter: Mapping[str, Any], **options: Any) -> Call[list[tuple[int, str]]]:
     """Replay the dead jobs that match a filter; returns ids and outcomes. MJ005 bad filter, MJ006 empty one."""
     return function_call("replay_jobs", outcomes, "job_id, outcome", filter=Jsonb(filter), **options)

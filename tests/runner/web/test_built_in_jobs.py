@@ -1,0 +1,124 @@
+"""The pages and commands answer questions about mails, scans and imports."""
+
+import re
+from html import unescape
+
+import pytest
+
+from browser import ADMIN, MONITOR, Browser, confirm, listed
+from factories.attachments import attach
+from factories.dashboard import bind
+from factories.jobs import call, claim_one, enqueue, fail, finish, make_kind, make_tenant
+from factories.mails import ADA, BOB, send, suppress
+from incli import run
+from jobrunner.web import mails, search
+
+STAY = "rows that were already stored stay"
+
+
+@pytest.fixture
+def acme(conn):
+    return make_tenant(conn, "Acme")
+
+
+@pytest.fixture
+def monitor(dashboard):
+    return Browser(dashboard).log_in(MONITOR)
+
+
+def badges(browser, path):
+    section = browser.get(path).text.partition('class="card mails"')[2].partition("</section>")[0]
+    return re.findall(r'class="badge (\w+)">(\w+)', section)
+
+
+def test_mail_job_shows_each_recipient_and_a_suppressed_one_does_not_look_sent(conn, monitor, acme):
+    suppress(conn, None, BOB, "<b>bounce</b>")
+    job_id = send(conn, acme, {ADA: "250 queued as 4F2", BOB: "250 OK", "cy@example.org": "550 <i>unknown</i>"})
+    assert badges(monitor, f"/jobs/{job_id}") == [("done", "sent"), ("warn", "suppressed"), ("danger", "failed")]
+    page = monitor.text(f"/jobs/{job_id}")
+    assert "This mail was not sent to 1 of its 3 recipients" in page
+    assert "Suppressed now : <b>bounce</b>" in page
+    assert "550 <i>unknown</i>" in page
+    assert re.search(r"Email sent by \w+: 250 queued as 4F2", page)
+
+
+def test_search_for_an_address_lists_its_mails_above_the_jobs(conn, monitor, acme, monkeypatch):
+    sent = send(conn, make_tenant(conn, "Globex"), {ADA: "250 OK"})
+    suppress(conn, acme, ADA, "bounce")
+    skipped = send(conn, acme, {ADA: "250 OK"})
+    for query in (ADA.lower(), f" to = {ADA}", f"Ada Lovelace <{ADA}>"):
+        assert badges(monitor, f"/jobs?q={query}") == [("warn", "suppressed"), ("done", "sent")]
+    for other in (f"q=from={ADA}", f"q={ADA}&in=lock_key", f"q={ADA}&job_kind=reindex", "q=Ada"):
+        assert "Mail to" not in monitor.text(f"/jobs?{other}")
+    assert badges(monitor, f"/jobs?q={ADA}&tenant=glob") == [("done", "sent")]
+    assert listed(monitor, f"/jobs?q={ADA}") == [skipped, sent]
+    assert monitor.text(f"/jobs?q={ADA}").count("Suppressed: not sent to this address") == 1
+    assert "has no mail to this address" in monitor.text(f"/jobs?q={BOB}")
+
+    monkeypatch.setattr(mails, "SEARCH_ROWS", 1)
+    assert "Only the latest 1 are shown" in monitor.text(f"/jobs?q={ADA}")
+    bind(conn, MONITOR, acme)
+    assert "Globex" not in monitor.text(f"/jobs?q={ADA}")
+
+
+def test_search_says_why_it_finds_no_redacted_address(conn, monitor, acme):
+    job_id = send(conn, acme, {ADA: f"250 OK for {ADA.lower()}"})
+    make_kind(conn, "email_send", redact=["to"])
+    assert "email_send redacts its recipients" in monitor.text(f"/jobs?q={ADA}")
+    assert (badges(monitor, f"/jobs?q={ADA}"), listed(monitor, f"/jobs?q={ADA}")) == ([], [])
+    assert ADA.lower() not in monitor.text(f"/jobs/{job_id}").lower()
+
+
+@pytest.mark.slow
+def test_search_that_times_out_names_the_index_and_still_shows_the_jobs(conn, monitor, acme, monkeypatch):
+    job_id = send(conn, acme, {ADA: "250 OK"})
+    monkeypatch.setattr(search, "PAGE_SIZE", 1)
+    with conn.transaction():
+        conn.execute("lock table mdm.aa_email_log")
+        page = monitor.get(f"/jobs?q={ADA}").text
+    assert "create index concurrently ix_aa_email_log_recipient" in page
+    assert f'id="job-{job_id}"' in page
+    assert "every 5s" not in page
+    [next_page] = re.findall(r'href="([^"]*)">Next page', page)
+    assert "took too long" in monitor.text(unescape(next_page)), "the log is not searched again"
+
+
+def test_pages_stay_as_they_were_without_the_function(conn, dashboard, acme):
+    job_id = send(conn, acme, {ADA: "250 OK"})
+    conn.execute("alter function mdm.list_emails rename to absent")
+    try:
+        monitor = Browser(dashboard).log_in(MONITOR)
+        assert "Recipients" not in monitor.text(f"/jobs/{job_id}")
+        assert "Mail to" not in monitor.text(f"/jobs?q={ADA}")
+    finally:
+        conn.execute("alter function mdm.absent rename to list_emails")
+
+
+@pytest.mark.parametrize("found", [None, "Win.<b>Test</b>"])
+def test_scan_page_names_the_malware(conn, monitor, acme, found):
+    attach(conn, acme, "a", 3)
+    job = claim_one(conn, "virus_scan")
+    call(conn, "record_scan", job_id=job["id"], lease_no=job["lease_no"], storage_key="a", size_bytes=3, found=found)
+    finish(conn, job)
+    assert re.findall(r"Malware found: (\S+)", monitor.text(f"/jobs/{job['id']}")) == ([found] if found else [])
+
+
+@pytest.mark.parametrize("verb", ["stop", "discard"])
+def test_dashboard_says_that_the_stored_rows_of_an_import_stay(conn, dashboard, acme, verb):
+    admin = Browser(dashboard).log_in(ADMIN)
+    first, _, _, other = (enqueue(conn, kind, tenant_id=acme) for kind in [*["bulk_import"] * 3, "reindex"])
+    assert STAY not in admin.text(f"/act/{verb}?job_id={other}")
+    assert f"Job {first} is an import: {STAY}" in admin.text(f"/act/{verb}?job_id={first},{other}")
+    assert STAY in confirm(admin, f"/act/{verb}?job_id={first}")
+    assert f"2 of these jobs are imports: {STAY}" in admin.text("/act/stop?tenant=Acme&status=pending")
+
+
+@pytest.mark.parametrize("yes", [[], ["--yes"]])
+@pytest.mark.parametrize("command", ["cancel ID", "jobs cancel --all", "dlq discard ID", "dlq discard --all"])
+def test_commands_say_that_the_stored_rows_of_an_import_stay(guarded, conn, acme, command, yes):
+    for kind in ("reindex", "bulk_import"):
+        job_id = enqueue(conn, kind, tenant_id=acme)
+        if "dlq" in command:
+            fail(conn, claim_one(conn, kind), retryable=False)
+        _, _, errors = run(guarded.dsn(), *command.replace("ID", str(job_id)).split(), *yes)
+        assert (f"warning: job {job_id} is an import: {STAY}" in errors) == (kind == "bulk_import")
