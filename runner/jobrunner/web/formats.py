@@ -30,11 +30,11 @@ def plural(count: int, noun: str, estimated: bool = False) -> str:
 
 
 def progress(done: str | None, total: str | None, note: str | None) -> str:
-    """Format a job's progress: "1,200 of 5,000: importing". A job that has nothing to count shows only its note."""
+    """Format a job's progress: "1,200 of 5,000: importing", or without a total "importing: 1,200" or just the note."""
     if done == "0" and not total and note:
         return note
     count = " of ".join(f"{int(each):,}" if each.isdecimal() else each for each in (done, total) if each)
-    return ": ".join(part for part in (count, note) if part)
+    return ": ".join(part for part in ((count, note) if total else (note, count)) if part)
 
 
 def keep_end(name: str, length: int) -> str:
