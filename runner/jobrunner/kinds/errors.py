@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import NoReturn
 
 import psycopg
 
@@ -17,7 +18,16 @@ def no_retry_for_bad_input() -> Iterator[None]:
         yield
     except psycopg.Error as error:
         if error.sqlstate == BAD_ARGUMENT:
-            raise PermanentError(message_with_hint(error)) from error
+            refuse(message_with_hint(error))
+        raise
+
+
+def refuse(message: str) -> NoReturn:
+    """Raise PermanentError without a link to the error that is being handled, so that no traceback is logged."""
+    try:
+        raise PermanentError(message)
+    except PermanentError as refusal:
+        refusal.__context__ = None  # `from None` only hides it
         raise
 
 

@@ -13,6 +13,7 @@ from jobrunner.kinds.email.headers import address_header, header, text_header
 from jobrunner.kinds.email.mail import Mail
 from jobrunner.kinds.email.payload import Email, read_payload
 from jobrunner.kinds.email.settings import ALLOWED_FROM
+from jobrunner.kinds.errors import refuse
 
 
 def compose(payload: dict[str, Any], default_sender: Address, allowed_senders: Collection[str] = ()) -> list[Mail]:
@@ -35,7 +36,7 @@ def compose(payload: dict[str, Any], default_sender: Address, allowed_senders: C
             for to in email.recipients
         ]
     except (MessageError, ValueError, IndexError) as error:
-        raise PermanentError(f"the email cannot be built: {error}") from error
+        refuse(f"the email cannot be built: {error}")
 
 
 def _shared_headers(email: Email, sender: Address) -> Iterator[bytes]:

@@ -10,6 +10,7 @@ from email.policy import SMTP
 from typing import Any, Final
 
 from jobrunner.errors import PermanentError
+from jobrunner.kinds.errors import refuse
 
 KEYS: Final = {"to", "subject", "text", "html", "from", "reply_to", "unsubscribe_url", "attachments", "headers"}
 ATTACHMENT_KEYS: Final = {"filename", "content_type", "content", "content_id"}
@@ -115,7 +116,7 @@ def _checked(address: Any, name: str) -> Address:
     try:
         return Address(name, addr_spec=address)
     except (MessageError, ValueError, IndexError) as error:
-        raise PermanentError(f"not an email address: {address[:100]!r}: {error}") from error
+        refuse(f"not an email address: {address[:100]!r}: {error}")
 
 
 def _line(given: Any, what: str, max_characters: int = MAX_HEADER_CHARACTERS) -> str:

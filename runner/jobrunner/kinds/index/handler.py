@@ -6,10 +6,10 @@ from typing import Final
 
 import psycopg
 
-from jobrunner.errors import WRONG_STATE, PermanentError, RetryLater, Snooze
+from jobrunner.errors import WRONG_STATE, RetryLater, Snooze
 from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.environ import read_settings
-from jobrunner.kinds.errors import message_with_hint, no_retry_for_bad_input
+from jobrunner.kinds.errors import message_with_hint, no_retry_for_bad_input, refuse
 from jobrunner.kinds.index.db import IndexStep, blocking_pids, fail_index, sync_index, wants_index
 from jobrunner.kinds.index.ddl import DSN, GRANT, Ddl, DdlSettings, check_ddl, ddl_session
 
@@ -74,7 +74,7 @@ def _next_steps(job: Job, ctx: Context, ddl: Ddl) -> list[IndexStep]:
         text = message_with_hint(error)  # somebody made another index of this name: the steward has to know
         with ctx.chunk() as chunk:
             fail_index(chunk.connection, job, text)
-        raise PermanentError(text) from error
+        refuse(text)
 
 
 def _run(job: Job, ctx: Context, ddl: Ddl, steps: list[IndexStep]) -> bool:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import BinaryIO, Final
 
-from jobrunner.errors import PermanentError, UsageError
+from jobrunner.errors import UsageError
 from jobrunner.job import Context, Job, Traits, needs, set_traits
 from jobrunner.kinds.environ import optional, read_settings
-from jobrunner.kinds.errors import no_retry_for_bad_input
+from jobrunner.kinds.errors import no_retry_for_bad_input, refuse
 from jobrunner.kinds.scan.clamd import CLAMD, Clamd, ClamdSettings
 from jobrunner.kinds.scan.db import Attachment, attachment_to_scan, fail_scan, record_scan
 from jobrunner.kinds.scan.scanner import Scanner, ScannerUnavailable, ScanRefused
@@ -66,7 +66,7 @@ def scan(job: Job, ctx: Context, scanner: Scanner, storage: Storage) -> None:
             found = scanner.scan(_whole(content, attachment.size_bytes, ctx), attachment.size_bytes)
     except (ContentRefused, ScanRefused) as error:
         _record_failure(job, ctx, attachment, error, retryable=False)
-        raise PermanentError(str(error)) from error
+        refuse(str(error))
     except WrongSize as error:
         # An upload may still be completed. If it is not, an earlier verdict was about other content, and must go.
         _record_failure(job, ctx, attachment, error, retryable=job.attempts < job.max_attempts)
