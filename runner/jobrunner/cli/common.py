@@ -18,13 +18,19 @@ DATABASE_VARIABLE: Final = "JOBRUNNER_DATABASE"
 Modules = Annotated[
     list[str] | None,
     typer.Option(
+        metavar="MODULES",
         help="Modules that define `jobs = Jobs()` or a HANDLERS dict. Comma-separated or repeated.",
         envvar="JOBRUNNER_HANDLERS",
     ),
 ]
 Dsn = Annotated[
     str | None,
-    typer.Option(help="Connection string. Default: JOBRUNNER_DSN, then the PG* variables.", allow_from_autoenv=False),
+    typer.Option(
+        "--dsn",
+        metavar="DSN",
+        help="Connection string. Default: JOBRUNNER_DSN, then the PG* variables.",
+        allow_from_autoenv=False,
+    ),
 ]
 DsnFrom = Annotated[
     str | None,
@@ -49,9 +55,10 @@ FailOnDead = Annotated[
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 JobId = Annotated[int, typer.Argument(metavar="ID", min=1, max=ID_MAX, help="Job id.")]
 JobIds = Annotated[list[int], typer.Argument(metavar="ID...", min=1, max=ID_MAX, help="Job ids.")]
-Reason = Annotated[str | None, typer.Option(help="Reason for the audit log.")]
+Reason = Annotated[str | None, typer.Option(metavar="TEXT", help="Reason for the audit log.")]
 Actor = Annotated[
-    str | None, typer.Option(help="Principal id to record in the audit log. Default: the login's principal.")
+    str | None,
+    typer.Option(metavar="ID", help="Principal id to record in the audit log. Default: the login's principal."),
 ]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 

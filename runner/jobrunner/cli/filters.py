@@ -16,20 +16,31 @@ from jobrunner.formatting import instant
 PLATFORM: Final = "platform"
 LIMIT_MAX: Final = 10_000  # jobs per call
 
-Kind = Annotated[str | None, typer.Option(help="Only jobs of this kind.")]
-Task = Annotated[str | None, typer.Option(help="Only jobs of the Django or Celery task with this full name.")]
+Kind = Annotated[str | None, typer.Option("--kind", metavar="KIND", help="Only jobs of this kind.")]
+Task = Annotated[
+    str | None, typer.Option(metavar="NAME", help="Only jobs of the Django or Celery task with this full name.")
+]
 Tenant = Annotated[
-    str | None, typer.Option(help="Only jobs of this tenant (name or id), or `platform` for jobs without one.")
+    str | None,
+    typer.Option(
+        "--tenant", metavar="TENANT", help="Only jobs of this tenant (name or id), or `platform` for jobs without one."
+    ),
 ]
 After = Annotated[
-    str | None, typer.Option(help="Only jobs finished at or after this time: 2h (ago), or ISO 8601 with an offset.")
+    str | None,
+    typer.Option(
+        metavar="TIME", help="Only jobs finished at or after this time: 2h (ago), or ISO 8601 with an offset."
+    ),
 ]
 Before = Annotated[
-    str | None, typer.Option(help="Only jobs finished before this time: 2h (ago), or ISO 8601 with an offset.")
+    str | None,
+    typer.Option(metavar="TIME", help="Only jobs finished before this time: 2h (ago), or ISO 8601 with an offset."),
 ]
-Error = Annotated[str | None, typer.Option(help="Only jobs whose last error contains this text.")]
-Like = Annotated[str | None, typer.Option(help="Only jobs with this error, ignoring addresses, ids and numbers.")]
-Limit = Annotated[int, typer.Option(min=1, max=LIMIT_MAX, help="Maximum number of jobs.")]
+Error = Annotated[str | None, typer.Option(metavar="TEXT", help="Only jobs whose last error contains this text.")]
+Like = Annotated[
+    str | None, typer.Option(metavar="TEXT", help="Only jobs with this error, ignoring addresses, ids and numbers.")
+]
+Limit = Annotated[int, typer.Option(metavar="N", min=1, max=LIMIT_MAX, help="Maximum number of jobs.")]
 
 
 def make_filter(

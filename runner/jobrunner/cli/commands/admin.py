@@ -34,7 +34,8 @@ from jobrunner.formatting import instant, pause_effect, signal_value
 def pause(
     kind: str,
     until: Annotated[
-        str | None, typer.Option(help="When to resume: 2h (from now), or ISO 8601 with an offset. Default: never.")
+        str | None,
+        typer.Option(metavar="TIME", help="When to resume: 2h (from now), or ISO 8601 with an offset. Default: never."),
     ] = None,
     reason: Reason = None,
     actor: Actor = None,
@@ -90,12 +91,19 @@ def cancel(
 
 def signal(
     key: str,
-    value: Annotated[str | None, typer.Option(help="The JSON that the wait returns. Default: null.")] = None,
-    tenant: Annotated[str | None, typer.Option(help="Tenant of the waiting jobs (name or id). Default: none.")] = None,
+    value: Annotated[
+        str | None, typer.Option(metavar="JSON", help="The JSON that the wait returns. Default: null.")
+    ] = None,
+    tenant: Annotated[
+        str | None,
+        typer.Option("--tenant", metavar="TENANT", help="Tenant of the waiting jobs (name or id). Default: none."),
+    ] = None,
     actor: Actor = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
-    job: Annotated[int | None, typer.Option(min=1, max=2**63 - 1, help="The job whose own signal this is.")] = None,
+    job: Annotated[
+        int | None, typer.Option(metavar="ID", min=1, max=2**63 - 1, help="The job whose own signal this is.")
+    ] = None,
     replace: Annotated[bool, typer.Option("--replace", help="Correct a value that has been sent.")] = False,
 ) -> None:
     """Send a signal to the jobs that wait for it, now or within 30 days. The first value wins."""

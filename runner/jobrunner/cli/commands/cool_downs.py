@@ -16,8 +16,10 @@ from jobrunner.errors import UsageError
 
 def cool_downs(
     name: Annotated[str | None, typer.Argument(help="A kind or shared limit. Default: all.")] = None,
-    tenant: Annotated[str | None, typer.Option(help="Only for this tenant (name or id).")] = None,
-    lock_key: Annotated[str | None, typer.Option(help="Only for this lock key.")] = None,
+    tenant: Annotated[
+        str | None, typer.Option("--tenant", metavar="TENANT", help="Only for this tenant (name or id).")
+    ] = None,
+    lock_key: Annotated[str | None, typer.Option(metavar="KEY", help="Only for this lock key.")] = None,
     end: Annotated[bool, typer.Option("--end", help="Let the jobs start now, even repeatedly throttled ones.")] = False,
     actor: Actor = None,
     dsn: Dsn = None,

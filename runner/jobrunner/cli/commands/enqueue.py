@@ -24,24 +24,32 @@ OnConflict = StrEnum("OnConflict", ["IGNORE", "IGNORE_WHILE_UNFINISHED", "UPDATE
 def enqueue(
     kind: str,
     payload: Annotated[
-        str | None, typer.Option(help="JSON object; @FILE reads a file, - reads stdin. Default: {}.")
+        str | None, typer.Option(metavar="JSON", help="JSON object; @FILE reads a file, - reads stdin. Default: {}.")
     ] = None,
     payloads: Annotated[
         str | None,
         typer.Option(metavar="FILE", help="Enqueue one job per object in a JSON Lines file or JSON array; - is stdin."),
     ] = None,
-    tenant: Annotated[str | None, typer.Option(help="Tenant name or id. Default: no tenant.")] = None,
-    key: Annotated[str | None, typer.Option(help="Idempotency key.")] = None,
+    tenant: Annotated[
+        str | None, typer.Option("--tenant", metavar="TENANT", help="Tenant name or id. Default: no tenant.")
+    ] = None,
+    key: Annotated[str | None, typer.Option("--key", metavar="KEY", help="Idempotency key.")] = None,
     on_conflict: Annotated[
         OnConflict, typer.Option(case_sensitive=False, help="What to do if the key exists.")
     ] = OnConflict.IGNORE,
-    priority: Annotated[int | None, typer.Option(min=-INT_MAX - 1, max=INT_MAX, help="Lower runs first.")] = None,
-    at: Annotated[str | None, typer.Option(help="Earliest start: 2h (from now), or ISO 8601 with an offset.")] = None,
+    priority: Annotated[
+        int | None, typer.Option(metavar="N", min=-INT_MAX - 1, max=INT_MAX, help="Lower runs first.")
+    ] = None,
+    at: Annotated[
+        str | None, typer.Option(metavar="TIME", help="Earliest start: 2h (from now), or ISO 8601 with an offset.")
+    ] = None,
     max_wait: Annotated[
         str | None,
         typer.Option(metavar="DURATION", help="With --on-conflict update: the latest start after the first enqueue."),
     ] = None,
-    max_attempts: Annotated[int | None, typer.Option(min=1, max=INT_MAX, help="Maximum number of attempts.")] = None,
+    max_attempts: Annotated[
+        int | None, typer.Option(metavar="N", min=1, max=INT_MAX, help="Maximum number of attempts.")
+    ] = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:

@@ -30,7 +30,7 @@ KEY_PART_HINT: Final = "for a key of several columns, pass --key-part for each"
 def import_command(
     context: typer.Context,
     file: Annotated[Path, typer.Argument(help="A CSV, TSV, xlsx or JSON file; - reads stdin.")],
-    tenant: Annotated[str, typer.Option(help="Name or id of the tenant.")],
+    tenant: Annotated[str, typer.Option("--tenant", metavar="TENANT", help="Name or id of the tenant.")],
     entity_type: Annotated[str, typer.Option("--type", metavar="KEY", help="Key of the entity type.")],
     key: Annotated[
         str | None,
@@ -48,15 +48,23 @@ def import_command(
     ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would change, and store nothing.")] = False,
     wait: Annotated[bool, typer.Option("--wait", help="Wait for a runner, and show progress and a summary.")] = False,
-    rejects: Annotated[Path | None, typer.Option(help="Write rejected rows to this CSV file. Implies --wait.")] = None,
+    rejects: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="Write rejected rows to this CSV file. Implies --wait.")
+    ] = None,
     decimal: Annotated[str | None, typer.Option(metavar="point|comma", help="The decimal mark.")] = None,
     dates: Annotated[str | None, typer.Option(metavar="dmy|mdy|ymd", help="The order of day, month and year.")] = None,
     years_from: Annotated[
         int | None, typer.Option(metavar="YEAR", help="The earliest year that two digits mean.")
     ] = None,
-    encoding: Annotated[str | None, typer.Option(help="The encoding, such as cp1250. Default: detected.")] = None,
-    delimiter: Annotated[str | None, typer.Option(help="One character, or tab. Default: detected.")] = None,
-    sheet: Annotated[str | None, typer.Option(help="The worksheet. Default: the one with the key column.")] = None,
+    encoding: Annotated[
+        str | None, typer.Option(metavar="NAME", help="The encoding, such as cp1250. Default: detected.")
+    ] = None,
+    delimiter: Annotated[
+        str | None, typer.Option(metavar="CHARACTER", help="One character, or tab. Default: detected.")
+    ] = None,
+    sheet: Annotated[
+        str | None, typer.Option(metavar="NAME", help="The worksheet. Default: the one with the key column.")
+    ] = None,
     header_line: Annotated[
         int | None, typer.Option(metavar="LINE", help="The line of the header. Default: detected.")
     ] = None,

@@ -35,8 +35,8 @@ group = typer.Typer(rich_markup_mode=None, help="List imports, show one, or expo
 
 @group.command("list")
 def list_imports(
-    tenant: Annotated[str | None, typer.Option(help="Name or id of a tenant.")] = None,
-    limit: Annotated[int, typer.Option(min=1, max=10_000, help="The number of imports to list.")] = 20,
+    tenant: Annotated[str | None, typer.Option("--tenant", metavar="TENANT", help="Name or id of a tenant.")] = None,
+    limit: Annotated[int, typer.Option(metavar="N", min=1, max=10_000, help="The number of imports to list.")] = 20,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:

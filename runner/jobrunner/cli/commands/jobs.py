@@ -71,7 +71,8 @@ def list_them(
     like: Like = None,
     limit: Limit = 50,
     next_key: Annotated[
-        str | None, typer.Option("--next", help="Show the next page, using the key that the previous page printed.")
+        str | None,
+        typer.Option("--next", metavar="KEY", help="Show the next page, using the key that the previous page printed."),
     ] = None,
     dsn: Dsn = None,
     as_json: AsJson = False,

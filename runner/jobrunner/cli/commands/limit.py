@@ -24,19 +24,32 @@ def limit(
     kind: Annotated[
         str | None, typer.Argument(help="A kind or shared limit. Without one, the shared limits are listed.")
     ] = None,
-    tenant: Annotated[str | None, typer.Option(help="Only this tenant's own limits, by name or id.")] = None,
-    max_running: Annotated[str | None, typer.Option(help="Jobs at once. 0 holds a tenant's jobs.")] = None,
-    max_rate: Annotated[str | None, typer.Option(help="Starts per unit of time, such as 14/s or 100/min.")] = None,
-    max_running_per_tenant: Annotated[str | None, typer.Option(help="Jobs at once for each tenant.")] = None,
-    max_rate_per_tenant: Annotated[str | None, typer.Option(help="The rate for each tenant.")] = None,
-    burst: Annotated[str | None, typer.Option(help="How many jobs may start together under --max-rate.")] = None,
-    burst_per_tenant: Annotated[str | None, typer.Option(help="The burst for each tenant.")] = None,
-    max_running_per_lock_key: Annotated[
-        str | None, typer.Option(help='Jobs at once with the same lock key. "none" restores the default of 1.')
+    tenant: Annotated[
+        str | None, typer.Option("--tenant", metavar="TENANT", help="Only this tenant's own limits, by name or id.")
     ] = None,
-    max_rate_per_lock_key: Annotated[str | None, typer.Option(help="The rate for each lock key.")] = None,
-    burst_per_lock_key: Annotated[str | None, typer.Option(help="The burst for each lock key.")] = None,
-    shared_limit: Annotated[str | None, typer.Option(help="Let the kind join this shared limit.")] = None,
+    max_running: Annotated[str | None, typer.Option(metavar="N", help="Jobs at once. 0 holds a tenant's jobs.")] = None,
+    max_rate: Annotated[
+        str | None, typer.Option(metavar="RATE", help="Starts per unit of time, such as 14/s or 100/min.")
+    ] = None,
+    max_running_per_tenant: Annotated[
+        str | None, typer.Option(metavar="N", help="Jobs at once for each tenant.")
+    ] = None,
+    max_rate_per_tenant: Annotated[str | None, typer.Option(metavar="RATE", help="The rate for each tenant.")] = None,
+    burst: Annotated[
+        str | None, typer.Option(metavar="N", help="How many jobs may start together under --max-rate.")
+    ] = None,
+    burst_per_tenant: Annotated[str | None, typer.Option(metavar="N", help="The burst for each tenant.")] = None,
+    max_running_per_lock_key: Annotated[
+        str | None,
+        typer.Option(metavar="N", help='Jobs at once with the same lock key. "none" restores the default of 1.'),
+    ] = None,
+    max_rate_per_lock_key: Annotated[
+        str | None, typer.Option(metavar="RATE", help="The rate for each lock key.")
+    ] = None,
+    burst_per_lock_key: Annotated[str | None, typer.Option(metavar="N", help="The burst for each lock key.")] = None,
+    shared_limit: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Let the kind join this shared limit.")
+    ] = None,
     create: Annotated[bool, typer.Option("--create", help="Create this shared limit if it is missing.")] = False,
     drop: Annotated[bool, typer.Option("--drop", help="Delete this shared limit, which must have no kinds.")] = False,
     actor: Actor = None,

@@ -43,6 +43,7 @@ def migrate(
     handlers: Annotated[
         list[str] | None,
         typer.Option(
+            metavar="MODULES",
             help="Also register the kinds of these modules. Implies --engine, unless the built-in kinds are installed.",
             allow_from_autoenv=False,  # JOBRUNNER_HANDLERS is meant for runners, and must not change what is installed
         ),

@@ -34,8 +34,10 @@ def search(
     text: Annotated[
         str | None, typer.Argument(help="Part of an idempotency key, lock key or task name, or a whole payload value.")
     ] = None,
-    key: Annotated[str | None, typer.Option(help="Only jobs with this idempotency key.")] = None,
-    lock_key: Annotated[str | None, typer.Option(help="Only jobs with this lock key.")] = None,
+    key: Annotated[
+        str | None, typer.Option("--key", metavar="KEY", help="Only jobs with this idempotency key.")
+    ] = None,
+    lock_key: Annotated[str | None, typer.Option(metavar="KEY", help="Only jobs with this lock key.")] = None,
     field: Annotated[
         list[str] | None,
         typer.Option(metavar="NAME=VALUE", help="Only jobs with this payload field, such as order.id=7. Repeatable."),
@@ -45,7 +47,9 @@ def search(
     status: Annotated[Status | None, typer.Option(help="Only jobs in this state.")] = None,
     tenant: Tenant = None,
     limit: Limit = 50,
-    next_key: Annotated[str | None, typer.Option("--next", help="Continue from the key that a search printed.")] = None,
+    next_key: Annotated[
+        str | None, typer.Option("--next", metavar="KEY", help="Continue from the key that a search printed.")
+    ] = None,
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:

@@ -16,10 +16,11 @@ PORT: Final = 8017
 
 
 def web(
-    port: Annotated[int, typer.Option(min=1, max=65535, help="Port to listen on.")] = PORT,
-    host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
+    port: Annotated[int, typer.Option("--port", metavar="PORT", min=1, max=65535, help="Port to listen on.")] = PORT,
+    host: Annotated[str, typer.Option("--host", metavar="HOST", help="Address to listen on.")] = "127.0.0.1",
     url: Annotated[
-        str | None, typer.Option(help="Public URL behind a TLS proxy, such as https://example.org/queue.")
+        str | None,
+        typer.Option("--url", metavar="URL", help="Public URL behind a TLS proxy, such as https://example.org/queue."),
     ] = None,
     changes: Annotated[
         bool, typer.Option("--changes", help="Enable actions such as replay and pause for logins that have mdm_admin.")
