@@ -17,7 +17,8 @@ ASYNCPG_CLOSED_CHECKS: Final = (
     "asyncpg.connresource._check_conn_validity",
     "asyncpg.pool.call_con_method",  # a pool takes a lost connection back at once
 )
-# The functions that refuse a session after a failed flush, each with its variable for the transaction.
+# SQLAlchemy raises from these functions when a session is used after a failed flush. Each value names the function's
+# local variable that holds the transaction, which remembers why the flush failed.
 SQLALCHEMY_FLUSH_CHECKS: Final = {
     "sqlalchemy.orm.session._assert_active": "self",  # 1.4
     "sqlalchemy.orm.session._raise_for_prerequisite_state": "self",

@@ -9,6 +9,7 @@ from factories.jobs import call, claim_one, enqueue, refused, rows, value
 from jobrunner.kinds.bulk_import import ImportFileError, import_file
 
 AMBIGUOUS = "2 entity types have the key city"
+WANT_GIN_INDEX = "update mdm.ddm_entity_type set is_external_source_target = true, gin_index_status = 'building'"
 
 
 @pytest.fixture
@@ -34,13 +35,24 @@ def test_reindex_refuses_a_shared_key(platform, tenant):
     assert rows(platform, "select id from mdm.v_reindex_progress") == [{"id": claimed["id"]}]
 
 
-def test_gin_build_refuses_a_shared_key_but_a_drop_and_maintenance_do_not(platform):
-    claimed = claim_one(platform, "gin_backfill")
-    lease = {"job_id": claimed["id"], "lease_no": claimed["lease_no"]}
-    assert call(platform, "sync_index", **lease) == []
-    platform.execute("update mdm.ddm_entity_type set is_external_source_target = true, gin_index_status = 'building'")
+def gin_steps(conn):
+    claimed = claim_one(conn, "gin_backfill")
+    return call(conn, "sync_index", job_id=claimed["id"], lease_no=claimed["lease_no"])
+
+
+def test_gin_build_refuses_a_shared_key(platform):
+    platform.execute(WANT_GIN_INDEX)
     with refused("MJ005", match=AMBIGUOUS), platform.transaction():
-        call(platform, "sync_index", **lease)
+        gin_steps(platform)
+
+
+def test_gin_job_accepts_a_shared_key_if_no_type_wants_the_index(platform):
+    assert gin_steps(platform) == []
+
+
+def test_maintenance_of_indexes_accepts_a_shared_key(platform):
+    claim_one(platform, "gin_backfill")
+    platform.execute(WANT_GIN_INDEX)
     assert value(platform, "select mdm.settle_index_status()") == 0
 
 

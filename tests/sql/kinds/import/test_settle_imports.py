@@ -190,7 +190,9 @@ def shown(conn: Connection, import_id: UUID) -> tuple[str, str | None]:
 
 @pytest.mark.parametrize("stage", ["queued", "queued without the trigger", "retrying", "running"])
 @pytest.mark.parametrize(("reason", "ending"), [("wrong file", ": wrong file"), (None, "")])
-def test_cancellation_shows_at_once_as_maintenance_will_store_it(conn, connect, tenant, thing, stage, reason, ending):
+def test_cancelled_import_shows_as_failed_before_and_after_maintenance(
+    conn, connect, tenant, thing, stage, reason, ending
+):
     import_id = upload_many(conn, tenant, thing, 20)
     job_id = value(conn, "select id from mdm.aa_job where job_kind = 'bulk_import'")
     other = upload_many(conn, tenant, thing, 1)
