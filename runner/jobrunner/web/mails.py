@@ -74,5 +74,5 @@ def _read(login: Login, address: str | None, limit: int, **which: Any) -> Mails:
     except OperationalError:
         raise
     except DatabaseError as error:
-        return Mails(address, problem=explain(error))
+        return Mails(address, problem=explain(error, {"42501": "ask its owner to grant select on it to mdm_owner"}))
     return Mails(address, rows[:limit], has_more=len(rows) > limit, is_slow=monotonic() - began > REFRESH_SECONDS)

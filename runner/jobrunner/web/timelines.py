@@ -35,10 +35,10 @@ def entries(job_id: int, timeline: Sequence[Any], workflow: Sequence[Any]) -> li
     return list(_explained(merge(events, waits, key=lambda entry: entry.at)))
 
 
-def hides_starts(shown: Sequence[Entry]) -> bool:
-    """Return whether the first sign that the job has run is not a start."""
+def hides_starts(shown: Sequence[Entry], *, has_progress: bool) -> bool:
+    """Return whether the first sign that the job has run is not a start. Its progress may be the only sign."""
     signs = [each.event for each in shown if each.event in ("started", "step", "failed", *WAITS)]
-    return bool(signs) and signs[0] != "started"
+    return signs[0] != "started" if signs else has_progress
 
 
 def _explained(found: Iterable[Entry]) -> Iterator[Entry]:

@@ -148,7 +148,7 @@ def job(login: Login, fields: Fields) -> Page:
         "reasons": _reasons(login, job),
         "timeline": timeline,
         "entries": entries,
-        "hides_starts": timelines.hides_starts(entries),
+        "hides_starts": timelines.hides_starts(entries, has_progress=job.progress_done is not None),
         "other_error": None if job.last_error in shown else job.last_error,
         "batches": login.ask(dashboard.job_batch(job_id)),
         "workflow": workflow,

@@ -4,16 +4,20 @@ import re
 from html import unescape
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
-from browser import ADMIN, MONITOR, Browser, confirm, listed
+from browser import ADMIN, MONITOR, PASSWORD, PRODUCER, Browser, confirm, listed
 from factories.attachments import attach
 from factories.dashboard import bind
-from factories.jobs import call, claim_one, enqueue, fail, finish, make_kind, make_tenant
+from factories.entities import make_type
+from factories.jobs import call, claim_one, enqueue, fail, finish, make_kind, make_tenant, value
 from factories.mails import ADA, BOB, send, suppress
 from incli import run
 from jobrunner.web import mails, search
 
 STAY = "rows that were already stored stay"
+ROWS = """insert into mdm.aa_import_row (import_id, row_no, entity_key, attributes)
+    select %s, n, 'k' || n, '{}' from generate_series(1, 10) n"""
 
 
 @pytest.fixture
@@ -36,7 +40,7 @@ def test_mail_job_shows_each_recipient_and_a_suppressed_one_does_not_look_sent(c
     job_id = send(conn, acme, {ADA: "250 queued as 4F2", BOB: "250 OK", "cy@example.org": "550 <i>unknown</i>"})
     assert badges(monitor, f"/jobs/{job_id}") == [("done", "sent"), ("warn", "suppressed"), ("danger", "failed")]
     page = monitor.text(f"/jobs/{job_id}")
-    assert "This mail was not sent to 1 of its 3 recipients" in page
+    assert "Suppressed: this mail was not sent to 1 of its 3 recipients" in page
     assert "Suppressed now : <b>bounce</b>" in page
     assert "550 <i>unknown</i>" in page
     assert re.search(r"Email sent by \w+: 250 queued as 4F2", page)
@@ -101,6 +105,28 @@ def test_scan_page_names_the_malware(conn, monitor, acme, found):
     call(conn, "record_scan", job_id=job["id"], lease_no=job["lease_no"], storage_key="a", size_bytes=3, found=found)
     finish(conn, job)
     assert re.findall(r"Malware found: (\S+)", monitor.text(f"/jobs/{job['id']}")) == ([found] if found else [])
+
+
+def test_paused_import_shows_how_far_it_has_come(guarded, conn, monitor, acme):
+    import_id = value(conn, "select mdm.create_import(%s, %s, 'a.csv')", acme, make_type(conn))
+    conn.execute(ROWS, [import_id])
+    call(conn, "submit_import", import_id=import_id)
+    job = claim_one(conn, "bulk_import")
+    lease = {"job_id": job["id"], "lease_no": job["lease_no"]}
+    while not value(conn, "select rows_imported from mdm.aa_import"):
+        call(conn, "import_chunk", **lease, limit=4)
+    call(conn, "pause_kind", job_kind="bulk_import")
+    call(conn, "release_job", **lease)
+    page = monitor.text(f"/jobs/{job['id']}")
+    assert "Progress 4 of 10: 4 stored, 0 rejected" in page
+    assert "Earlier starts are not recorded." in page
+    conn.execute(f"grant select on mdm.aa_import, mdm.aa_import_row to {PRODUCER}")
+    try:
+        for login in (MONITOR, PRODUCER):
+            dsn = make_conninfo(guarded.dsn(), user=login, password=PASSWORD)
+            assert re.search("progress +4 of 10 rows", "".join(run(dsn, "imports", "show", str(import_id))[1:]))
+    finally:
+        conn.execute(f"revoke select on mdm.aa_import, mdm.aa_import_row from {PRODUCER}")
 
 
 @pytest.mark.parametrize("verb", ["stop", "discard"])

@@ -49,4 +49,5 @@ def test_what_operators_read_works_on_a_standby(standby: Connection) -> None:
     metrics = {row["metric"] for row in call(standby, "job_metrics")}
     assert "mdm_jobs_pending" in metrics
     assert "mdm_jobs_live_runners" not in metrics, "none would mean an alert"
+    assert call(standby, "list_emails", address="ada@example.org") == []
     assert call(standby, "check_job_invariants") != []

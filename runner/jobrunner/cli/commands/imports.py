@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Any, Final
 from uuid import UUID
@@ -17,6 +17,7 @@ from jobrunner.cli.job_output import say_cut
 from jobrunner.cli.output import cell, say, show, show_json, show_one
 from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
+from jobrunner.db.queries.operator import progress_total
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.kinds.bulk_import import db
@@ -69,6 +70,7 @@ def show_import(import_id: ImportId, dsn: Dsn = None, as_json: AsJson = False) -
             typer.echo("this login may not read the rows of imports, so it sees only their counts", err=True)
             summary = summarise(_report_of(found), [])
             export_command = None
+        progress = _progress_of(session, found)
     fields = {
         "import_id": found.import_id,
         "tenant": found.tenant,
@@ -79,6 +81,7 @@ def show_import(import_id: ImportId, dsn: Dsn = None, as_json: AsJson = False) -
         "submitted_at": found.submitted_at,
         "job_id": found.job_id,
         "status": found.status,
+        "progress": progress,
         "waits_for": found.waits_for,
         "error": found.error,
     }
@@ -87,6 +90,18 @@ def show_import(import_id: ImportId, dsn: Dsn = None, as_json: AsJson = False) -
     else:
         show_one(fields)
         print("", *summary_lines(summary, export_command, is_dry_run=False), sep="\n")
+
+
+def _progress_of(session: Session, found: db.Import) -> str | None:
+    """Say how many of an unfinished import's rows are checked. Operators and uploaders may call different functions."""
+    if found.status == "done" or found.job_id is None:
+        return None
+    for function in ("show_job", "get_job"):
+        with suppress(psycopg.errors.InsufficientPrivilege):
+            totals = session.run(progress_total(function, found.job_id))
+            checked = found.rows_imported + found.rows_rejected
+            return next((f"{checked:,} of {each.total:,} rows" for each in totals if each.total), None)
+    return None
 
 
 @group.command("rejects")

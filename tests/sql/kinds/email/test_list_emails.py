@@ -94,6 +94,21 @@ def test_replies_are_shown_without_the_redacted_values_that_they_quote(conn, mon
     assert BODY.lower() not in everything_shown(monitor, job_id)
 
 
+@pytest.mark.slow
+def test_partial_timeline_redacts_the_reply_too(conn, monitor, tenant):
+    job_id = send(conn, tenant, {ADA: f"250 {BODY}"})
+    conn.execute(
+        """with e as (update mdm.aa_audit_log set occurred_at = (select completed_at from mdm.aa_job)
+             where action = 'email_sent' returning *)
+           insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, object_type, object_id)
+           select occurred_at, 'job_done', actor_principal_id, session_role, 'job', '0'
+           from e, generate_series(1, 100001)"""
+    )
+    details = {row["event"]: row["detail"] for row in call(monitor, "job_timeline", job_id=job_id)}
+    assert "partial" in details
+    assert details["email_sent"] == "250 [redacted]"
+
+
 @pytest.mark.parametrize(("key", "secret"), [("Subject", SUBJECT), ("TO", ADA)])
 def test_key_that_is_redacted_later_is_hidden_everywhere(conn, monitor, tenant, key, secret):
     quote = f"<{ADA.lower()}> <{ADA.upper()}> {SUBJECT}"
