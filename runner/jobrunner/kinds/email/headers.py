@@ -22,8 +22,8 @@ LONGEST_WORD: Final = 900
 PLAIN: Final = re.compile(r"(?! )(?!.*=\?)[ -~]*(?<! )")
 ATOMS: Final = re.compile(r"[\w!#$%&'*+/=?^`{|}~-]+( [\w!#$%&'*+/=?^`{|}~-]+)*")
 SINGLE_SPACE: Final = re.compile(r"(?<! ) (?! )")
-# Printable ASCII that needs no escape between quotes.
-PLAIN_FILENAME: Final = re.compile(r'(?!.*(=\?|["\\]))[ -~]+')
+# Printable ASCII that needs no escape between quotes. Some readers strip angle brackets around a name.
+PLAIN_FILENAME: Final = re.compile(r'(?!<)(?!.*(=\?|["\\]))[ -~]+')
 NAME_PARAMETER: Final = re.compile(r"; ?name=", re.IGNORECASE)
 # The longest character takes 12 when it is encoded, and an encoded word adds 12 of its own.
 SHORTEST_ENCODED_WORD: Final = 24

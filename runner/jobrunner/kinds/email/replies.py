@@ -33,8 +33,8 @@ MALWARE: Final = re.compile(r"\b(virus|malware)\b")
 ATTACHMENT_WORDS: Final = re.compile(r"\b(attachment|attached file|file ?(name|extension|type))s?\b")
 # With these, a reply that mentions attachments may be about the account or the provider's scanner.
 NOT_THE_FILE: Final = re.compile(
-    r"quota|spam|authenticat|unavailable|not available|is down|temporar|try again|time(d )?out"
-    r"|(unable to|cannot|could not|failed to) scan|scan\w* (fail|error)"
+    r"^5\.3\.|account|quota|storage|spam|authenticat"
+    r"|\bscan|unavailable|not available|is down|temporar|try again later|time(d )?out"
 )
 # The sender's address, the mail system, congestion, security and policy.
 PROVIDER_SIGNS: Final = re.compile(
