@@ -105,7 +105,8 @@ def regional_date_in_key(column: str, lines: Sequence[int], cells: Sequence[Any]
         if text and not ISO_DATE.fullmatch(text):
             return (
                 f"column {column!r}, line {line}: the key keeps the date {_quoted(text)} as it is written, and "
-                "another spelling makes another entity; keep this file's spelling in every later import"
+                "another spelling makes another entity; if earlier imports spelled it differently, correct this file, "
+                "and otherwise keep this file's spelling in every later import"
             )
     return None
 

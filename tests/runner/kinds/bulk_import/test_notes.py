@@ -35,7 +35,8 @@ def test_date_in_a_key_gets_a_note_unless_it_is_in_iso_form(conn, key, written):
     content = f"code,name,valid_from\na,A,2026-01-30\na,A,{written}\n".encode()
     assert notes(conn, content, key)[-1] == (
         f"column 'valid_from', line 3: the key keeps the date '{written}' as it is written, and another spelling "
-        "makes another entity; keep this file's spelling in every later import"
+        "makes another entity; if earlier imports spelled it differently, correct this file, and otherwise keep this "
+        "file's spelling in every later import"
     )
 
 
