@@ -25,6 +25,7 @@ class Postbox:
     def __init__(self) -> None:
         self.raw: list[bytes] = []
         self.recipients: list[list[str]] = []
+        self.sessions: list[SMTP] = []  # in which each mail has arrived
         self.refused: list[str] = []
         self.on_mail: Answer = lambda address: None
         self.on_rcpt: Answer = lambda address: None
@@ -55,6 +56,7 @@ class Postbox:
             return refusal
         self.raw.append(envelope.content)
         self.recipients.append(list(envelope.rcpt_tos))
+        self.sessions.append(server)
         return "250 taken"
 
     @property

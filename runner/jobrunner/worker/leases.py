@@ -126,6 +126,7 @@ class Leases:
     def __init__(self, observer: Observer | None = None) -> None:
         self.observer = observer or Observer()
         self.claiming_since = inf  # when the claim in flight began; its jobs are not held yet
+        self.backlog_kinds: frozenset[str] = frozenset()  # the last two claims were full, and both had jobs of these
         self._lock = threading.RLock()
         self._held: set[Lease] = set()
         self._revoked: set[Lease] = set()

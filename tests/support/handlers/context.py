@@ -33,6 +33,8 @@ class LentChunk:
 class LentContext:
     """Lends one connection; `before_commit` is called with the number of each chunk, to crash there."""
 
+    has_backlog = True  # so that mail keeps its sessions
+
     def __init__(self, conn: Connection, row: Row, before_commit: Callable[[int], None] = lambda number: None) -> None:
         self._conn = conn
         self._row = row

@@ -6,6 +6,7 @@ from collections import deque
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from email.utils import format_datetime
+from functools import partial
 from typing import Final
 
 from jobrunner.errors import PermanentError, RateLimited, Snooze
@@ -20,11 +21,11 @@ from jobrunner.kinds.email.mail import (
     MailUnavailable,
     NoSession,
     ProviderRefused,
+    StaleSession,
 )
 from jobrunner.kinds.email.message import compose
-from jobrunner.kinds.email.sessions import session_limit
+from jobrunner.kinds.email.sessions import session_pool
 from jobrunner.kinds.email.settings import HOST, HOST_VALUE, SmtpSettings, check_smtp
-from jobrunner.kinds.email.smtp import smtp_session
 from jobrunner.kinds.environ import read_settings
 
 PROVIDER: Final = "smtp"
@@ -65,12 +66,17 @@ def email_send(job: Job, ctx: Context) -> None:
     """
     settings = read_settings(SmtpSettings.from_environ)
     mails = deque(compose(job.payload, settings.sender, settings.allowed_senders))
-    limit = session_limit(settings.host, settings.port)
+    pool = session_pool(settings.host, settings.port)
+    has_backlog = partial(_has_backlog, ctx)
+    may_reuse = True
     tally = Tally()
     while mails:
         answered_before = tally.answered
         try:
-            with limit.slot(job.releases, ctx.logger.warning), smtp_session(settings) as session:
+            with (
+                pool.slot(job.releases, ctx.logger.warning),
+                pool.session(settings, len(mails), may_reuse=may_reuse, has_backlog=has_backlog) as session,
+            ):
                 if not tally.answered:
                     ctx.give_way()  # the first call only tells the runner that the preparation is over
                 while mails:
@@ -79,6 +85,8 @@ def email_send(job: Job, ctx: Context) -> None:
                         ctx.give_way()
                     _one(job, ctx, session, mails[0], settings.sender.domain, tally, is_last=len(mails) == 1)
                     mails.popleft()
+        except StaleSession:
+            may_reuse = False
         except NoSession as error:
             seconds = LOGIN_COOL_DOWN_SECONDS if isinstance(error, LoginRefused) else CONNECT_COOL_DOWN_SECONDS
             raise RateLimited(seconds, str(error)) from error
@@ -89,6 +97,11 @@ def email_send(job: Job, ctx: Context) -> None:
                 tally.provider_failed = True
                 break
     tally.end(job)
+
+
+def _has_backlog(ctx: Context) -> bool:
+    """Only a runner's context knows. It says no under `max_running`, which would not count a kept session."""
+    return bool(getattr(ctx, "has_backlog", False))
 
 
 def _one(job: Job, ctx: Context, session: MailSession, mail: Mail, domain: str, tally: Tally, *, is_last: bool) -> None:
@@ -107,6 +120,9 @@ def _one(job: Job, ctx: Context, session: MailSession, mail: Mail, domain: str, 
         _record_failure(job, ctx, mail, "refused" if error.permanent else "failed", error)
     except MailUnavailable as error:
         _record_failure(job, ctx, mail, "failed", error)
+        raise
+    except StaleSession:
+        _record_failure(job, ctx, mail, "failed", None)  # or the next mark would count a lost reply
         raise
     else:
         with ctx.chunk() as chunk:
@@ -129,7 +145,8 @@ def _mark(job: Job, ctx: Context, mail: Mail, domain: str) -> EmailMark:
         )
 
 
-def _record_failure(job: Job, ctx: Context, mail: Mail, outcome: str, error: Exception) -> None:
-    """Commit why a mail was not sent."""
+def _record_failure(job: Job, ctx: Context, mail: Mail, outcome: str, error: Exception | None) -> None:
+    """Commit that a mail was not sent, and why."""
+    text = None if error is None else str(error).replace("\x00", "")
     with ctx.chunk() as chunk:
-        record_email(chunk.connection, job, mail.recipient, outcome, str(error).replace("\x00", ""))
+        record_email(chunk.connection, job, mail.recipient, outcome, text)

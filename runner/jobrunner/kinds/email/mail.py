@@ -65,5 +65,9 @@ class LoginRefused(NoSession):
     """The provider has refused the credentials. Trying them often may lock the account."""
 
 
+class StaleSession(Exception):
+    """A kept session has failed where a new one may not. The mail was not sent. End the session."""
+
+
 class MailUnknown(Exception):
     """The mail was handed over and the answer was lost: the mail may have been sent. End the session."""

@@ -1,6 +1,10 @@
-"""Keeps a process within the number of sessions that its mail server allows.
+"""Owns a process's sessions with its mail server: keeps them during a backlog, and stays within the server's limit.
 
-A server does not announce that number. When it refuses one more session, the others that the process has are taken as
+Opening and ending a session takes twice the round trips of a mail. But an idle session may take a place that another
+process needs, so one is kept only while more mails are waiting. A job opens a session only if none is kept, or in place
+of one, so a process has no more sessions than workers.
+
+A server does not announce its limit. When it refuses one more session, the others that the process has are taken as
 the limit, and further jobs wait for one of them to end instead of connecting. In an outage the others are refused too,
 and the last refusal starts the cool-down.
 """
@@ -12,12 +16,17 @@ import random
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from threading import Condition
+from threading import Condition, Event, Thread
 from typing import Final
 
 from jobrunner.errors import Snooze
-from jobrunner.kinds.email.mail import ProviderBusy, SessionRefused
+from jobrunner.kinds.email.mail import ProviderBusy, SessionRefused, StaleSession
+from jobrunner.kinds.email.settings import SmtpSettings
+from jobrunner.kinds.email.smtp import SmtpSession, open_session
 
+# How long a session waits for the next job, and how often it checks meanwhile whether the backlog has ended.
+KEEP_SECONDS: Final = 0.5
+KEEP_CHECK_SECONDS: Final = 0.02
 # How long a job keeps its worker while it waits. Without a wait, the runner would claim and release the whole backlog.
 WAIT_SECONDS: Final = 2.0
 SNOOZE_SECONDS: Final = (1.0, 2.0)
@@ -32,18 +41,71 @@ WARNING_INTERVAL_SECONDS: Final = 60.0
 MAX_RELEASES: Final = 10
 
 
-class SessionLimit:
-    """Counts the sessions of this process with one server, including those that are still connecting."""
+class SessionPool:
+    """The sessions of this process with one server. Safe to use from any thread."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._changed = Condition()
-        self._sessions = 0
+        self._sessions = 0  # those that jobs are using or opening
+        self._kept: dict[SmtpSession, Event] = {}  # the event says that a job has taken it
         self._limit = 1
         self._refusal = ""
         self._refused_at = -math.inf
         self._succeeded_at = -math.inf
         self._warned_at = -math.inf
+
+    @contextmanager
+    def session(
+        self,
+        settings: SmtpSettings,
+        mails: int = 1,
+        *,
+        may_reuse: bool = True,
+        has_backlog: Callable[[], bool] = lambda: False,
+    ) -> Iterator[SmtpSession]:
+        """Lend a kept or a new session for so many mails. Call this within a `slot`. Raises NoSession."""
+        session = self._take_kept()
+        if session is not None and not (may_reuse and session.can_send(mails, settings)):
+            session.quit()
+            session = None
+        session = session or open_session(settings)
+        try:
+            yield session
+        except BaseException:
+            session.close()
+            raise
+        if session.can_send(1, settings) and has_backlog():
+            self._keep(session, has_backlog)
+        else:
+            session.quit()
+
+    def _take_kept(self) -> SmtpSession | None:
+        """Return the session that was kept last, so that those that are not needed expire."""
+        with self._changed:
+            if not self._kept:
+                return None
+            session, taken = self._kept.popitem()
+            taken.set()
+        session.is_reused = True
+        return session
+
+    def _keep(self, session: SmtpSession, has_backlog: Callable[[], bool]) -> None:
+        taken = Event()
+        with self._changed:
+            Thread(target=self._expire, args=[session, taken, has_backlog], name="smtp-session", daemon=True).start()
+            self._kept[session] = taken
+
+    def _expire(self, session: SmtpSession, taken: Event, has_backlog: Callable[[], bool]) -> None:
+        """End a kept session, unless a job takes it in time."""
+        deadline = self._clock() + KEEP_SECONDS
+        while not taken.is_set() and has_backlog() and self._clock() < deadline:
+            taken.wait(KEEP_CHECK_SECONDS)
+        with self._changed:
+            if taken.is_set():
+                return
+            del self._kept[session]
+        session.quit()
 
     @contextmanager
     def slot(self, releases: int = 0, warn: Callable[[str], None] | None = None) -> Iterator[None]:
@@ -57,6 +119,9 @@ class SessionLimit:
         try:
             yield
             self._succeeded_at = self._clock()
+        except StaleSession:
+            self._succeeded_at = self._clock()  # the server may still count it when its successor connects
+            raise
         except ProviderBusy as error:
             if releases >= MAX_RELEASES and not isinstance(error, SessionRefused):
                 raise
@@ -74,24 +139,25 @@ class SessionLimit:
 
     def _record_refusal(self, refusal: ProviderBusy, warn: Callable[[str], None] | None) -> Exception:
         """Set the limit, and return the error for the refused job."""
-        if not self._sessions and self._clock() - self._succeeded_at > CLOSING_SECONDS:
+        others = self._sessions + len(self._kept)
+        if not others and self._clock() - self._succeeded_at > CLOSING_SECONDS:
             self._refused_at = -math.inf  # an outage says nothing about the limit
             return refusal
-        self._limit = max(self._sessions, 1)
+        self._limit = max(others, 1)
         self._refusal = str(refusal)
         self._refused_at = self._clock()
         if warn and self._refused_at - self._warned_at >= WARNING_INTERVAL_SECONDS:
             self._warned_at = self._refused_at
-            warn(f"the mail server refused one more session: {refusal}")
+            warn(f"the mail server refused one more session, and without max_running other kinds may wait: {refusal}")
         return self._snooze()
 
     def _snooze(self) -> Snooze:
         return Snooze(random.uniform(*SNOOZE_SECONDS), f"waiting for a free SMTP session: {self._refusal}")
 
 
-_LIMITS: Final[dict[tuple[str, int], SessionLimit]] = {}
+_POOLS: Final[dict[tuple[str, int], SessionPool]] = {}
 
 
-def session_limit(host: str, port: int) -> SessionLimit:
-    """Return the limit that all workers of this process share for a server."""
-    return _LIMITS.setdefault((host, port), SessionLimit())
+def session_pool(host: str, port: int) -> SessionPool:
+    """Return the pool that all workers of this process share for a server."""
+    return _POOLS.setdefault((host, port), SessionPool())

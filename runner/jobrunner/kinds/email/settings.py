@@ -12,8 +12,10 @@ from email.errors import MessageError
 from email.headerregistry import Address
 from email.policy import SMTP
 from email.utils import unquote
+from functools import lru_cache
 from ipaddress import ip_address
 from pathlib import Path
+from threading import Lock
 from typing import Final
 
 from jobrunner.errors import UsageError
@@ -34,6 +36,8 @@ HOST_VALUE: Final = "the mail server's host name"
 PORTS: Final = {"starttls": 587, "tls": 465, "none": 25}
 # RFC 5321, 4.5.3.2.6. The server already has the message, so giving up earlier sends duplicates.
 DATA_TIMEOUT_SECONDS: Final = 600.0
+# Workers that start together would each load the authorities.
+_LOADING: Final = Lock()
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,11 +81,24 @@ class SmtpSettings:
         )
 
     def tls_context(self) -> ssl.SSLContext:
-        """Return a context that checks certificates; raises UsageError if the CA file is unusable."""
+        """Return a context that checks certificates; raises UsageError if the CA file is unusable.
+
+        Parsing the system's authorities takes ten times the CPU of a mail, so it is repeated only if they have changed.
+        """
+        path = self.ca_file or ssl.get_default_verify_paths().cafile
+        content = b""
+        with suppress(OSError):  # the system need not have a file, and loading reports a wrong CA file
+            content = Path(path).read_bytes() if path else b""
         try:
-            return ssl.create_default_context(cafile=self.ca_file)
+            with _LOADING:
+                return _load_authorities(self.ca_file, content)
         except OSError as error:
             raise UsageError(f"{CA_FILE} must name a file of PEM certificates: {error}") from None
+
+
+@lru_cache(maxsize=1)
+def _load_authorities(ca_file: str | None, _content: bytes) -> ssl.SSLContext:
+    return ssl.create_default_context(cafile=ca_file)
 
 
 def check_smtp(environ: Mapping[str, str]) -> None:

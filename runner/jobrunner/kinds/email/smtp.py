@@ -7,13 +7,21 @@ import smtplib
 import socket
 import ssl
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from threading import Event, Timer
 from typing import Final
 
 from jobrunner.errors import UsageError
 from jobrunner.kinds.email.login import log_in
-from jobrunner.kinds.email.mail import Mail, MailRefused, MailUnavailable, MailUnknown, NoSession, SessionRefused
+from jobrunner.kinds.email.mail import (
+    Mail,
+    MailRefused,
+    MailUnavailable,
+    MailUnknown,
+    NoSession,
+    SessionRefused,
+    StaleSession,
+)
 from jobrunner.kinds.email.replies import AUTHENTICATION, CLOSING, Stage, refusal
 from jobrunner.kinds.email.settings import CA_FILE, FROM, HOST, PASSWORD, PORT, TLS, USER, SmtpSettings
 
@@ -21,6 +29,8 @@ from jobrunner.kinds.email.settings import CA_FILE, FROM, HOST, PASSWORD, PORT, 
 STAGES: Final = 6
 # A timeout covers a whole write, so a large mail on a slow line needs many writes.
 BLOCK_BYTES: Final = 65536
+# A session serves further jobs only up to this many mails. By default, Exim delays those after the tenth.
+MAILS_PER_SESSION: Final = 10
 NEEDS_LOGIN: Final = re.compile(r"authenticat|relay(ing| access)", re.IGNORECASE)
 WRONG_SENDER: Final = re.compile(r"sender (address|identity|verify)|sendas|from address|not verified", re.IGNORECASE)
 
@@ -31,9 +41,39 @@ class SmtpSession:
     def __init__(self, smtp: smtplib.SMTP, settings: SmtpSettings) -> None:
         self._smtp = smtp
         self._settings = settings
+        self._mails_left = MAILS_PER_SESSION
+        self.is_reused = False  # an earlier job has opened it
+
+    def can_send(self, mails: int, settings: SmtpSettings) -> bool:
+        """Return whether another job may use the session for so many mails."""
+        return mails <= self._mails_left and settings == self._settings
 
     def send(self, mail: Mail) -> str:
-        """Send one mail and return the server's reply. The outcome is unknown only if that last reply is lost."""
+        """Send one mail and return the server's reply. The outcome is unknown only if that last reply is lost.
+
+        Servers limit a session's mails and its age, in any words and at any stage. So unless a refusal clearly blames
+        the mail, a reused session raises StaleSession, and leaves the decision to a new one.
+        """
+        try:
+            reply = self._transfer(mail)
+        except (MailRefused, MailUnavailable) as error:
+            self._mails_left = 0  # servers slow down or end a session that has had errors
+            if self.is_reused and not (isinstance(error, MailRefused) and error.permanent):
+                raise StaleSession(str(error)) from error
+            raise
+        self._mails_left -= 1
+        return reply
+
+    def quit(self) -> None:
+        """End a session in which every mail has its answer."""
+        with closing(self), suppress(OSError, smtplib.SMTPException):
+            self._smtp.quit()
+
+    def close(self) -> None:
+        """Hang up without waiting for the server."""
+        self._smtp.close()
+
+    def _transfer(self, mail: Mail) -> str:
         self._check_size(mail)
         limit_seconds = STAGES * self._settings.timeout_seconds
         with _reached():
@@ -86,22 +126,15 @@ class SmtpSession:
         raise error
 
 
-@contextmanager
-def smtp_session(settings: SmtpSettings) -> Iterator[SmtpSession]:
+def open_session(settings: SmtpSettings) -> SmtpSession:
     """Connect, start TLS, log in. Raises NoSession, also for a refused login: an operator can correct it."""
     try:
         with _reached():
-            smtp = _connect(settings)
+            return SmtpSession(_connect(settings), settings)
     except NoSession:
         raise
     except MailUnavailable as error:
         raise NoSession(str(error)) from error
-    try:
-        yield SmtpSession(smtp, settings)
-        with suppress(OSError, smtplib.SMTPException):  # every mail has its answer already
-            smtp.quit()
-    finally:
-        smtp.close()
 
 
 def _connect(settings: SmtpSettings) -> smtplib.SMTP:

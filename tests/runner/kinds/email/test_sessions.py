@@ -15,10 +15,10 @@ from jobrunner.kinds.email.sessions import (
     DOUBLING_SECONDS,
     MAX_RELEASES,
     WARNING_INTERVAL_SECONDS,
-    SessionLimit,
+    SessionPool,
 )
 from jobrunner.kinds.email.settings import SmtpSettings
-from jobrunner.kinds.email.smtp import smtp_session
+from jobrunner.kinds.email.smtp import open_session
 
 
 def refuse(limit, expected, warn=None):
@@ -29,7 +29,7 @@ def refuse(limit, expected, warn=None):
 @pytest.mark.slow
 def test_no_job_connects_beyond_the_limit_until_it_rises_again():
     now = [0.0]
-    limit = SessionLimit(lambda: now[0])
+    limit = SessionPool(lambda: now[0])
     with limit.slot(), limit.slot():
         refuse(limit, Snooze)
         with pytest.raises(Snooze), limit.slot():
@@ -40,7 +40,7 @@ def test_no_job_connects_beyond_the_limit_until_it_rises_again():
 
 
 def test_last_of_several_refusals_is_an_outage_and_leaves_no_limit():
-    limit = SessionLimit(lambda: 0.0)
+    limit = SessionPool(lambda: 0.0)
     with ExitStack() as first:
         first.enter_context(pytest.raises(SessionRefused))
         first.enter_context(limit.slot())
@@ -52,7 +52,7 @@ def test_last_of_several_refusals_is_an_outage_and_leaves_no_limit():
 
 def test_refusal_just_after_a_session_has_ended_is_no_outage():
     now = [0.0]
-    limit = SessionLimit(lambda: now[0])
+    limit = SessionPool(lambda: now[0])
     with limit.slot():
         pass
     refuse(limit, Snooze)
@@ -69,7 +69,7 @@ def test_refusal_just_after_a_session_has_ended_is_no_outage():
     ],
 )
 def test_free_delays_end_if_the_mail_may_be_their_cause(error, releases, expected):
-    limit = SessionLimit()
+    limit = SessionPool()
     with limit.slot(), pytest.raises(expected), limit.slot(releases):
         raise error("432 too many connections")
 
@@ -77,7 +77,7 @@ def test_free_delays_end_if_the_mail_may_be_their_cause(error, releases, expecte
 def test_refusals_are_logged_once_a_minute():
     warnings = []
     now = [0.0]
-    limit = SessionLimit(lambda: now[0])
+    limit = SessionPool(lambda: now[0])
     with limit.slot():
         for now[0] in (0, DOUBLING_SECONDS, WARNING_INTERVAL_SECONDS):
             refuse(limit, Snooze, warnings.append)
@@ -85,7 +85,7 @@ def test_refusals_are_logged_once_a_minute():
 
 
 def test_refused_login_is_no_session_limit():
-    limit = SessionLimit()
+    limit = SessionPool()
     with limit.slot(), pytest.raises(LoginRefused), limit.slot():
         raise LoginRefused("535 no")
 
@@ -105,8 +105,8 @@ def test_session_can_be_refused_after_the_greeting(monkeypatch, command, reply, 
     monkeypatch.setattr(SMTP, f"smtp_{command}", answer)
     with postbox(auth_require_tls=False) as (_, port):
         settings = SmtpSettings("127.0.0.1", port, Address(addr_spec="a@example.org"), "none", "user", "password")
-        with pytest.raises(error), smtp_session(settings):
-            pass
+        with pytest.raises(error):
+            open_session(settings)
 
 
 def test_recipients_server_cannot_report_a_session_limit():

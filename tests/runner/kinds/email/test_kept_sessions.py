@@ -1,0 +1,187 @@
+"""During a backlog, a job uses the SMTP session of an earlier one. That changes no outcome."""
+
+from collections import Counter
+from threading import Event
+
+import pytest
+from aiosmtpd.smtp import SMTP
+
+from devkit.demo.postbox import postbox
+from factories.jobs import enqueue, rows, statuses
+from factories.mail_jobs import again, claimed_email, enqueue_mails, log
+from handlers.context import LentContext, run
+from jobrunner.errors import PermanentError, RateLimited, Snooze
+from jobrunner.kinds.email import sessions
+from jobrunner.kinds.email.handler import email_send
+from jobrunner.kinds.email.mail import MailUnavailable, MailUnknown
+from runnerkit import drain, eventually, serving
+
+HANDLERS = {"email_send": email_send}
+
+
+@pytest.fixture(autouse=True)
+def patient_pool(monkeypatch):
+    """On a loaded machine, the next job may come late. So here only the end of the backlog ends a kept session."""
+    monkeypatch.setattr(sessions, "KEEP_SECONDS", 600)
+    yield
+    monkeypatch.setattr(LentContext, "has_backlog", False)
+    eventually(lambda: not any(pool._kept for pool in sessions._POOLS.values()))
+
+
+@pytest.fixture
+def send(conn, tenant):
+    return lambda *to: run(email_send, conn, claimed_email(conn, tenant, *to))
+
+
+def addresses(count):
+    return [f"{n}@example.org" for n in range(count)]
+
+
+def mails_per_session(box):
+    return list(Counter(box.sessions).values())
+
+
+def has_open_session(box):
+    return any(session.transport for session in box.sessions)
+
+
+def hang_up(box):
+    session = box.sessions[-1]
+    session.loop.call_soon_threadsafe(session.transport.close)
+    eventually(lambda: not session.transport)
+
+
+def test_session_serves_further_jobs_up_to_ten_mails(box, send):
+    for count in (1, 9, 8, 3, 12, 1):
+        send(*addresses(count))
+    assert mails_per_session(box) == [10, 8, 3, 12, 1]
+    eventually(lambda: not any(session.transport for session in box.sessions[:-1]))
+
+
+def test_kept_session_ends_if_no_job_takes_it(box, send, monkeypatch):
+    monkeypatch.setattr(sessions, "KEEP_SECONDS", 0.01)
+    send()
+    eventually(lambda: not has_open_session(box))
+
+
+def test_changed_settings_get_a_new_session(box, send, monkeypatch):
+    send()
+    monkeypatch.setenv("JOBRUNNER_SMTP_FROM", "other@example.org")
+    send()
+    assert mails_per_session(box) == [1, 1]
+
+
+@pytest.mark.parametrize("at", ["on_mail", "on_rcpt", "on_data"])
+@pytest.mark.parametrize("reply", ["421 too many connections", "452 too many messages", "530 log in again", "550 no"])
+def test_mail_that_only_a_kept_session_refuses_is_sent_once(conn, box, send, at, reply):
+    send()
+    replies = iter([reply])
+    setattr(box, at, lambda address: next(replies, None))
+    assert send("b@example.org").finished
+    assert box.addressees == ["a@example.org", "b@example.org"]
+    assert mails_per_session(box) == [1, 1]
+    logged = rows(conn, "select distinct status, error, unknown_sends from mdm.aa_email_log")
+    assert logged == [{"status": "sent", "error": None, "unknown_sends": 0}]
+
+
+@pytest.mark.parametrize(
+    ("reply", "error", "tries"), [("550 5.1.1 unknown", PermanentError, 1), ("450 later", MailUnavailable, 2)]
+)
+def test_refusal_of_a_mail_counts_and_ends_the_session(box, send, reply, error, tries):
+    send()
+    box.on_rcpt = {"b@example.org": reply}.get
+    with pytest.raises(error, match=reply):
+        send("b@example.org")
+    assert len(box.refused) == tries
+    eventually(lambda: not has_open_session(box))
+
+
+def test_lost_reply_is_repeated_only_by_the_next_attempt_even_after_a_dead_session(conn, tenant, box, send):
+    send()
+    claimed = claimed_email(conn, tenant, "b@example.org")
+    box.on_data = lambda address: box.sessions[-1].transport.abort()
+    with pytest.raises(MailUnknown):
+        run(email_send, conn, claimed)
+    box.on_data = lambda address: None
+    send()
+    hang_up(box)
+    assert run(email_send, conn, again(conn, claimed)).finished
+    assert box.addressees.count("b@example.org") == 2
+    logged = log(conn, claimed["id"])["b@example.org"]
+    assert logged["unknown_sends"] == 1
+    assert logged["error"] is None
+
+
+def test_server_that_still_counts_a_dead_session_starts_no_cool_down(conn, tenant, box, send, monkeypatch):
+    now = [0.0]
+    monkeypatch.setattr("jobrunner.kinds.email.handler.session_pool", lambda host, port: pool)
+    pool = sessions.SessionPool(lambda: now[0])
+    send()
+    hang_up(box)
+    now[0] += 2 * sessions.CLOSING_SECONDS
+    push = SMTP.push
+    monkeypatch.setattr(SMTP, "push", lambda server, status: push(server, "421 busy"))
+    claimed = claimed_email(conn, tenant)
+    with pytest.raises(Snooze) as caught:
+        run(email_send, conn, claimed)
+    assert not isinstance(caught.value, RateLimited)
+    assert log(conn, claimed["id"])["a@example.org"]["error"] is None
+
+
+def test_runner_keeps_sessions_only_while_the_backlog_lasts(conn, dsn, tenant, box):
+    enqueue_mails(conn, tenant, addresses(30))
+    with serving(dsn, HANDLERS):
+        eventually(lambda: statuses(conn) == {"done": 30})
+        eventually(lambda: not has_open_session(box))
+    assert max(mails_per_session(box)) > 1
+
+
+def test_runner_that_stops_in_a_backlog_keeps_no_session(conn, dsn, tenant, box):
+    is_sending = Event()
+    is_stopping = Event()
+
+    def stop_at_third(claimed, ctx):
+        email_send(claimed, ctx)
+        if len(box.raw) == 3:
+            is_sending.set()
+            is_stopping.wait(60)
+
+    enqueue_mails(conn, tenant, addresses(30))
+    with serving(dsn, {"email_send": stop_at_third}) as runner:
+        assert is_sending.wait(60)
+        runner.signal()
+        eventually(lambda: not has_open_session(box))
+        is_stopping.set()
+
+
+@pytest.mark.parametrize("other_jobs", [0, 20])
+def test_single_mail_is_no_backlog(conn, dsn, tenant, box, other_jobs):
+    seen = []
+
+    def send_and_look(claimed, ctx):
+        email_send(claimed, ctx)
+        seen.append(ctx.has_backlog)
+
+    conn.execute("select mdm.set_job_kind('other')")
+    for priority in range(other_jobs):
+        enqueue(conn, "other", priority=45 + priority)
+    enqueue_mails(conn, tenant, addresses(1))
+    drain(dsn, {"email_send": send_and_look, "other": lambda claimed, ctx: None})
+    assert seen == [False]
+
+
+def test_no_session_is_kept_under_max_running(conn, dsn, tenant, box):
+    conn.execute("""select mdm.set_job_kind('email_send', '{"max_running": 2}')""")
+    enqueue_mails(conn, tenant, addresses(6))
+    drain(dsn, HANDLERS)
+    assert mails_per_session(box) == [1] * 6
+
+
+def test_server_with_few_mails_per_session_costs_no_attempt(conn, dsn, tenant, use):
+    with postbox(command_call_limit={"MAIL": 2}) as (box, port):
+        use(port)
+        enqueue_mails(conn, tenant, addresses(20))
+        drain(dsn, HANDLERS, concurrency=2)
+    assert sorted(box.addressees) == sorted(addresses(20))
+    assert rows(conn, "select distinct status, attempts from mdm.aa_job") == [{"status": "done", "attempts": 1}]
+    assert rows(conn, "select * from mdm.aa_job_cool_down") == []
