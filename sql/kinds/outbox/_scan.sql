@@ -2,8 +2,9 @@
 -- to search them. Also returns whether it has searched everything, and whether more new events may be left.
 --
 -- Until a vacuum, finished events and deliveries leave entries at the start of their indexes, and a search from there
--- would slow down as the job goes on. So the session remembers where each search began to find something, and the
--- same lease starts there for a second. That can miss what has changed meanwhile, unless p_whole is true.
+-- would slow down as the job goes on. So a search of everything saves, in a setting of the session, where it found the
+-- first new event and each endpoint's first delivery. For the next second, calls under the same lease start at those
+-- positions. They can miss a row that has appeared before a position since, so p_whole forces a search of everything.
 create or replace function mdm._advance_outbox_scan(
   p_lease_no bigint,
   p_limit int,
