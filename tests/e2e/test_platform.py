@@ -265,6 +265,14 @@ def dead_delivery_marks_the_platforms_event_as_failed(platform):
     platform.execute(platform.dsn("ops"), f"select mdm.replay_deliveries('{endpoint}')")
     platform.drain("outbox_dispatch")
     assert platform.column(status) == ["dispatched"]
+    events = platform.column("select id from mdm.aa_outbox_event order by id")
+    assert run(platform.dsn("ops"), "webhooks", "resend", str(endpoint), f"--event={events[-1]}", "--yes")[0] == 0
+    latest = f"select status from mdm.list_webhook_deliveries('{endpoint}', p_limit => 1)"
+    assert platform.column(latest) == ["pending"]
+    platform.drain("outbox_dispatch")
+    assert platform.column(latest) == ["delivered"]
+    assert platform.column(status) == ["dispatched"]
+    assert platform.column("select id from mdm.aa_outbox_event order by id") == events
 
 
 def outbox_is_fed_once_for_each_statement(platform):

@@ -6,7 +6,7 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from factories.jobs import claim_one, enqueue, finish, value
-from factories.outbox import make_endpoint, make_events, store, take
+from factories.outbox import make_delivered, make_endpoint, make_events, store, take
 from planner.growth import STATISTICS, Work, assert_flat, loading, measuring
 from planner.life import TENANTS
 
@@ -86,6 +86,32 @@ def test_batch_of_results_costs_what_its_rows_cost(make_database, statistics):
         ]
     for few, many in zip(*works.values(), strict=True):
         assert_flat(few=few, many=many)
+
+
+def test_listing_and_resending_cost_the_same_beside_many_deliveries(make_database, statistics):
+    conn = make_database()()
+
+    def cost(query, *arguments):
+        value(conn, query, *arguments)
+        with measuring(conn) as work:
+            assert value(conn, query, *arguments) == 20
+        return work
+
+    def steps():
+        listing = "select count(*) from mdm.list_webhook_deliveries(%s, p_limit => 20)"
+        resending = """select (mdm.resend_deliveries(%s, null, '-infinity', '{"limit": 20}') -> 'resent')::int"""
+        with conn.transaction(force_rollback=True):
+            return cost(listing, quiet), cost(listing, busy), cost(resending, busy)
+
+    with loading(conn, statistics, *TABLES):
+        quiet, busy = make_endpoint(conn, OURS), make_endpoint(conn, OTHER)
+        make_delivered(conn, quiet, 20)
+        make_delivered(conn, busy, 2500)
+    small = steps()
+    with loading(conn, statistics, *TABLES):
+        make_delivered(conn, busy, 30_000)
+    for before, after in zip(small, steps(), strict=True):
+        assert_flat(small=before, large=after)
 
 
 def test_claim_costs_the_same_in_any_backlog_that_nobody_subscribes_to(make_database, statistics):

@@ -40,6 +40,15 @@ BIND = """with p as (insert into mdm.aa_principal (name, role_name) values ('bou
 BIND_TO_NONE = "insert into mdm.aa_tenant (id, name) values ('{nil}', 'none');" + BIND.replace("{tenant}", "{nil}")
 START_FOR_TENANT = "select mdm.enqueue_job('plain', '{{}}', '{tenant}'); select mdm.claim_job('w', array['plain'])"
 DISABLE = "update mdm.aa_job_kind set enabled = false"
+DEAD_WEBHOOK = (
+    DISABLE
+    + """;
+    insert into mdm.aa_webhook_endpoint (id, tenant_id, url, secret)
+    values ('{nil}', '{tenant}', 'http://127.0.0.1/', 'whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3');
+    with e as (insert into mdm.aa_outbox_event (event_type) values ('e') returning id)
+    insert into mdm.aa_webhook_delivery (event_id, endpoint_id, status, completed_at)
+    select id, '{nil}', 'dlq', now() from e"""
+)
 BREAK_CLEANUP = "update mdm.aa_job_kind set cleanup_function = 'public.gone' where job_kind = 'plain'"
 SCHEDULE = "select mdm.set_schedule('nightly', '1m', 'plain')"
 AS_STRANGER = """create role stranger; grant usage on schema mdm to stranger;
@@ -276,7 +285,9 @@ CASES = {
     "compact_outbox": {"MJ005": "0"},
     "give_up_deliveries": {"MJ005": "0"},
     "enable_webhook_endpoint": {"MJ002": NOBODY},
-    "replay_deliveries": {"MJ002": NOBODY, "MJ005": f"{NOBODY}, null, 0"},
+    "replay_deliveries": {"MJ002": NOBODY, "MJ003": (DEAD_WEBHOOK, "'{nil}'"), "MJ005": f"{NOBODY}, null, 0"},
+    "resend_deliveries": {"MJ002": f"{NOBODY}, 1", "MJ003": (DEAD_WEBHOOK, "'{nil}', null, now()"), "MJ005": NOBODY},
+    "list_webhook_deliveries": {"MJ002": NOBODY, "MJ005": f"{NOBODY}, null, 0"},
     "reindex_chunk": leased(),
     "request_reindex": {"MJ003": (DISABLE, "'{tenant}'"), "MJ005": NOBODY, "MJ007": (BIND, "'{other}'")},
     "attachment_to_scan": leased(),

@@ -88,7 +88,8 @@ KINDS: Final = {
         "check_suppression_list"
     ),
     "Webhooks": (
-        "list_webhook_endpoints enable_webhook_endpoint replay_deliveries visible_url "
+        "list_webhook_endpoints list_webhook_deliveries enable_webhook_endpoint replay_deliveries "
+        "resend_deliveries visible_url "
         "enqueue_outbox_dispatch check_webhook_endpoint claim_webhooks claim_deliveries record_deliveries "
         "enqueue_next_dispatch settle_outbox give_up_deliveries compact_outbox wake_outbox"
     ),

@@ -92,6 +92,9 @@ ACTIONS: Final = {
     "replay-deliveries": Action(
         "Replay", "replay_deliveries", "Dead deliveries are sent again. A disabled endpoint gets them once enabled."
     ),
+    "resend-delivery": Action(
+        "Resend", "resend_deliveries", "The event keeps its webhook-id, so a consumer that remembers it may ignore it."
+    ),
 }
 ON_JOBS: Final = {
     "replay": JobCalls("replayed", operator.replay_job, operator.replay_jobs),
@@ -105,6 +108,7 @@ ON_SCHEDULES: Final = {
     "resume-schedule": "Schedule {name} was resumed.",
     "run-schedule": "Schedule {name} enqueued job {result}.",
 }
+ON_ENDPOINTS: Final = ("enable-endpoint", "replay-deliveries", "resend-delivery")
 SIGNAL_STATUSES: Final = {"signal": "waiting", "correct-signal": "done"}  # what the signal has in the job's workflow
 LIMIT_FIELDS: Final = {"limit": limits.TENANT_LIMITS, "limit-kind": limits.KIND_LIMITS, "limit-shared": limits.LIMITS}
 
@@ -154,15 +158,10 @@ def _perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
         return f"{plural(jobs, 'job')} recovered."
     if verb == "end-cool-down":
         return _end_cool_down(login, fields["cool_down"], fields["tenant"], fields.get("cooling_key"))
-    if verb == "enable-endpoint":
-        enabling = webhooks.enable_endpoint(UUID(fields["endpoint"]), fields.get("reason") or None)
-        return webhooks.describe_enabling(login.act(enabling))
+    if verb in ON_ENDPOINTS:
+        return _change_endpoint(login, verb, fields)
     if verb in LIMIT_FIELDS:
         return _change_limits(login, verb, fields)
-    if verb == "replay-deliveries":
-        event_id = int(fields["event"]) if fields.get("event") else None
-        call = webhooks.replay_deliveries(UUID(fields["endpoint"]), event_id, fields.get("reason") or None)
-        return webhooks.describe_replay(login.act(call))
     return _change_kind(login, verb, fields)
 
 
@@ -281,6 +280,19 @@ def _warnings(login: Login, verb: str, job_ids: Sequence[int]) -> list[str]:
     elif verb in ABANDONING and (imports := login.act(operator.unfinished_imports(job_ids), keep=False)):
         lines = [import_warning(imports)]
     return [f"{line[0].upper()}{line[1:]}." for line in lines]
+
+
+def _change_endpoint(login: Login, verb: str, fields: Mapping[str, str]) -> str:
+    endpoint_id, reason = UUID(fields["endpoint"]), fields.get("reason") or None
+    if verb == "enable-endpoint":
+        return webhooks.describe_enabling(login.act(webhooks.enable_endpoint(endpoint_id, reason)))
+    if verb == "resend-delivery":
+        resent_id = int(fields["event"])
+        resent = login.act(webhooks.resend_deliveries(endpoint_id, reason, event_id=resent_id))
+        return webhooks.describe_resending(resent, resent_id)
+    event_id = int(fields["event"]) if fields.get("event") else None
+    count = login.act(webhooks.replay_deliveries(endpoint_id, event_id, reason))
+    return webhooks.describe_replay(count, endpoint_id, event_id, login.ask)
 
 
 def _send_signal(login: Login, verb: str, fields: Mapping[str, str]) -> str:

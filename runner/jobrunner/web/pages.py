@@ -31,6 +31,7 @@ VIEWS: Final[dict[str, views.View]] = {
     "/schedules": views.schedules,
     "/runners": views.runners,
     "/webhooks": views.webhook_endpoints,
+    "/webhooks/{endpoint}": views.webhook_deliveries,
     "/act/{verb}": views.act,
 }
 STATIC_TYPES: Final = {

@@ -278,12 +278,32 @@ def webhook_endpoints(login: Login, fields: Fields) -> Page:
     if "list_webhook_endpoints" not in login.who.may:
         raise Missing("This page needs the built-in kinds, and a login that has mdm_monitor or mdm_admin.")
     endpoint_id = UUID(fields["endpoint"]) if fields.get("endpoint") else None
+    text = fields.get("q", "").strip()
     return "webhooks.html", {
-        "endpoints": login.ask_seldom(webhooks.endpoints(WEBHOOK_ROWS)),
+        "q": text,
+        "endpoints": (login.ask if text else login.ask_seldom)(webhooks.endpoints(WEBHOOK_ROWS, text)),
         "dead": login.ask(webhooks.dead_deliveries(endpoint_id, WEBHOOK_ROWS)),
         "endpoint_id": endpoint_id,
         "rows": WEBHOOK_ROWS,
         "cap": webhooks.COUNT_LIMIT,
+    }
+
+
+def webhook_deliveries(login: Login, fields: Fields) -> Page:
+    """An endpoint's latest deliveries, or those before an event."""
+    if "list_webhook_deliveries" not in login.who.may:
+        raise Missing("This page needs the current built-in kinds, and a login that has mdm_monitor or mdm_admin.")
+    endpoint_id = UUID(fields["endpoint"])
+    before = int(fields["before"]) if fields.get("before") else None
+    endpoints = login.ask_seldom(webhooks.endpoint(endpoint_id))
+    if not endpoints:
+        raise Missing(f"There is no endpoint {endpoint_id}.")
+    found = login.ask(webhooks.deliveries(endpoint_id, WEBHOOK_ROWS + 1, before=before))
+    return "deliveries.html", {
+        "endpoint": endpoints[0],
+        "deliveries": found[:WEBHOOK_ROWS],
+        "has_more": len(found) > WEBHOOK_ROWS,
+        "before": before,
     }
 
 

@@ -32,6 +32,19 @@ begin
 end
 $$;
 
+-- Raises MJ005 unless p_options is NULL, or an object with no other keys than these.
+create or replace function mdm._check_option_keys(p_options jsonb, p_keys text[])
+returns void
+language plpgsql
+as $$
+begin
+  if (case when jsonb_typeof(p_options) = 'object' then p_options - p_keys else p_options end) <> '{}' then
+    perform mdm._refuse('MJ005', 'p_options has an unknown key, or is not an object', null,
+      format('Pass an object with any of these keys: %s.', array_to_string(p_keys, ', ')));
+  end if;
+end
+$$;
+
 -- Parses a UUID, or returns NULL.
 -- A payload can hold anything, so a plain cast could raise.
 create or replace function mdm._uuid_of(p_text text)

@@ -1,3 +1,19 @@
+-- Returns the time before which events may have been deleted, or NULL if all are kept.
+-- The saved positions remember how far a shorter retention has reached, because people raise it once they miss events.
+create or replace function mdm._retention_cutoff()
+returns timestamptz
+language plpgsql
+as $$
+begin
+  return greatest(
+    (select clock_timestamp() - k.retention_done
+      from mdm.aa_job_kind k
+      where k.job_kind = 'outbox_dispatch'
+        and k.retention_done >= '0'),
+    (select max((p.resume_at ->> 'cutoff')::timestamptz) from mdm.aa_cleanup_position p where p.task = 'events'));
+end
+$$;
+
 -- Deletes up to p_limit events that were dispatched from p_from until p_before, oldest first. Keeps those with a dead
 -- delivery, unless they are older than p_dead_before.
 -- Events with a dead delivery stay, and there may be millions. So this gives up after it has passed p_max_kept events
@@ -110,6 +126,9 @@ begin
     o_has_more := o_has_more or (v_batch.o_from is not null and v_pass.name <> 'lap');
     v_position := v_position || jsonb_build_object(v_pass.name, coalesce(v_batch.o_from, v_pass.next_start));
   end loop;
+  if o_deleted > 0 then
+    v_position := v_position || jsonb_build_object('cutoff', mdm._retention_cutoff());
+  end if;
   -- Without a saved position, the next call would read the same events.
   v_is_saved := mdm._save_position('events', v_position);
   o_has_more := o_has_more and v_is_saved;

@@ -49,6 +49,7 @@ set mdm.objects_of_kinds = '
   routine _check_email_headers 1 jsonb;
   routine _check_email_line 2 jsonb text int4;
   routine _check_endpoint_headers 3 text jsonb bool;
+  routine _check_option_keys 2 jsonb _text;
   routine _check_row_limit 1 int4;
   routine _check_search_vector_function 1 regproc;
   routine _check_values 4 aa_import int4 _int4 bool;
@@ -141,11 +142,14 @@ set mdm.objects_of_kinds = '
   routine _reject_repeats 3 aa_import _int4 _int4;
   routine _render_event 2 int8 timestamptz;
   routine _report_import_progress 4 int8 int8 uuid int4;
+  routine _requeue_deliveries 5 uuid _int8 _text jsonb uuid;
   routine _require_current_reader 1 aa_import;
+  routine _require_endpoint 1 uuid;
   routine _require_import_access 0;
   routine _require_known_types 1 aa_import;
   routine _respell 2 jsonb jsonb;
   routine _respell_references 1 aa_import;
+  routine _retention_cutoff 0;
   routine _retry_after 1 float8;
   routine _revisit_dead_jobs 2 text jsonb;
   routine _save_position 2 text jsonb;
@@ -214,6 +218,7 @@ set mdm.objects_of_kinds = '
   routine import_targets 0;
   routine list_emails 0 text int8 uuid int4;
   routine list_imports 0 uuid uuid int4;
+  routine list_webhook_deliveries 1 uuid int8 int4 jsonb;
   routine list_webhook_endpoints 0;
   routine lock_index_builds 0;
   routine mark_email 6 int8 int8 text text text text;
@@ -226,6 +231,7 @@ set mdm.objects_of_kinds = '
   routine reindex_step 1 aa_job;
   routine replay_deliveries 1 uuid int8 int4 text uuid;
   routine request_reindex 1 uuid text uuid;
+  routine resend_deliveries 1 uuid int8 timestamptz jsonb text uuid;
   routine searchable_keys 1 uuid;
   routine send_email 3 uuid _text text text text text text text timestamptz jsonb uuid;
   routine set_search_vector_function 1 regproc;

@@ -95,7 +95,9 @@
 \ir ../outbox/claim_deliveries.sql
 \ir ../outbox/record_deliveries.sql
 \ir ../outbox/enqueue_next_dispatch.sql
+\ir ../outbox/_requeue.sql
 \ir ../outbox/replay_deliveries.sql
+\ir ../outbox/resend_deliveries.sql
 \ir ../outbox/give_up_deliveries.sql
 \ir ../outbox/wake_outbox.sql
 \ir ../outbox/_compaction.sql
@@ -104,6 +106,7 @@
 \ir ../outbox/enable_webhook_endpoint.sql
 \ir ../outbox/visible_url.sql
 \ir ../outbox/list_webhook_endpoints.sql
+\ir ../outbox/list_webhook_deliveries.sql
 \ir ../outbox/_warnings.sql
 
 -- [reindex]

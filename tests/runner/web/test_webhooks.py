@@ -1,4 +1,4 @@
-"""Dead webhook deliveries, in the dashboard and on the command line."""
+"""Webhook endpoints and their deliveries, in the dashboard and on the command line."""
 
 import json
 from uuid import uuid4
@@ -8,7 +8,7 @@ import pytest
 from browser import ADMIN, MONITOR, Browser
 from factories.dashboard import bind
 from factories.jobs import audit, call, claim_one, make_kind, make_tenant
-from factories.outbox import make_endpoint, make_events, states, store, take
+from factories.outbox import make_delivered, make_endpoint, make_events, states, store, take
 from incli import run
 
 
@@ -44,6 +44,7 @@ def test_dashboard_hides_the_endpoints_of_other_tenants(dashboard, conn, endpoin
     admin = Browser(dashboard).log_in(ADMIN)
     assert "acme" not in admin.text("/") + admin.text("/webhooks")
     assert admin.post("/act/replay-deliveries", endpoint=endpoint).status_code == 404
+    assert admin.get(f"/webhooks/{endpoint}").status_code == 404
 
 
 def test_commands_list_and_replay_dead_deliveries(guarded, conn, endpoint):
@@ -101,3 +102,99 @@ def test_administrator_enables_an_endpoint(dashboard, guarded, conn, endpoint, w
     assert call(conn, "list_webhook_endpoints")[0]["state"] == "ok"
     assert "already" in run(guarded.dsn(), "webhooks", "enable", endpoint)[1]
     assert [row["payload"] for row in audit(conn, endpoint)] == [{"enabled": True}]
+
+
+def test_dashboard_lists_deliveries_and_resends_one(dashboard, conn, endpoint):
+    [event] = make_delivered(conn, endpoint, 1)
+    conn.execute("""update mdm.aa_outbox_event set object_id = '<i>4711', payload = '{"name": "confidential"}'""")
+    monitor, admin = Browser(dashboard).log_in(MONITOR), Browser(dashboard).log_in(ADMIN)
+    assert f'href="/webhooks/{endpoint}"' in monitor.get("/webhooks").text
+    page = monitor.get(f"/webhooks/{endpoint}").text
+    assert page.count("&lt;i&gt;4711") == 4
+    assert page.count("&lt;b&gt;down") == 3
+    assert ">delivered<" in page
+    for hidden in ("confidential", "/hooks", "/act/"):
+        assert hidden not in page
+    assert monitor.post("/act/resend-delivery", endpoint=endpoint, event=event).status_code == 403
+
+    assert admin.get(f"/webhooks/{endpoint}").text.count("/act/resend-delivery") == 4
+    assert "Resend this delivery?" in admin.text(f"/act/resend-delivery?endpoint={endpoint}&event={event}")
+    assert admin.post("/act/resend-delivery", endpoint=endpoint).status_code == 400
+    for said in ("1 delivery will be sent again.", f"Event {event} is already waiting to be sent."):
+        admin.post("/act/resend-delivery", endpoint=endpoint, event=event)
+        assert said in admin.text(f"/webhooks/{endpoint}")
+    assert states(conn) == ["dlq", "dlq", "dlq", "pending"]
+
+
+def test_dashboard_pages_through_deliveries(dashboard, conn, endpoint):
+    events = make_delivered(conn, endpoint, 100)
+    monitor = Browser(dashboard).log_in(MONITOR)
+    older = f"/webhooks/{endpoint}?before={events[0]}"
+    assert older in monitor.get(f"/webhooks/{endpoint}").text
+    assert monitor.text(older).count("HTTP 500") == 3
+    assert "Older" not in monitor.text(older)
+
+
+def test_dashboard_finds_an_endpoint_among_many(dashboard, conn, endpoint):
+    tenant = make_tenant(conn, "zeta")
+    last = [make_endpoint(conn, tenant, f"https://host{number:03}.example/secret") for number in range(100)][-1]
+    monitor = Browser(dashboard).log_in(MONITOR)
+    assert "Search endpoints" in monitor.text("/webhooks")
+    assert str(last) not in monitor.text("/webhooks")
+    assert str(last) in monitor.text("/webhooks?q=HOST099")
+    assert "No webhook endpoints match." in monitor.text("/webhooks?q=secret")
+
+
+def test_dashboard_offers_no_deliveries_without_their_function(dashboard, conn, endpoint):
+    function = "function mdm.list_webhook_deliveries"
+    conn.execute(f"alter {function} rename to not_installed".encode())
+    try:
+        admin = Browser(dashboard).log_in(ADMIN)
+        assert f"/webhooks/{endpoint}" not in admin.get("/webhooks").text
+        assert admin.get(f"/webhooks/{endpoint}").status_code == 404
+        admin.post("/act/replay-deliveries", endpoint=endpoint, event=10**12)
+        assert "has no dead delivery of event" in admin.text("/webhooks")
+    finally:
+        conn.execute("alter function mdm.not_installed rename to list_webhook_deliveries")
+
+
+def test_command_lists_deliveries(guarded, conn, endpoint):
+    [event] = make_delivered(conn, endpoint, 1)
+    _, out, err = run(guarded.dsn(), "webhooks", "deliveries", endpoint, "--limit=1")
+    assert out.splitlines()[1].split()[:6] == [str(event), "e", "-", "delivered", "1", "204"]
+    assert f"pass --before {event}" in err
+    _, out, err = run(guarded.dsn(), "webhooks", "deliveries", endpoint, f"--before={event}", "--json")
+    assert [each["status"] for each in json.loads(out)] == ["dlq"] * 3
+    assert err == ""
+
+
+def test_replay_says_why_it_did_nothing(guarded, conn, endpoint):
+    def replay(*arguments):
+        return run(guarded.dsn(), "webhooks", "replay", endpoint, "--yes", *arguments)[1]
+
+    [event] = make_delivered(conn, endpoint, 1)
+    assert replay() == "3 deliveries replayed.\n"
+    assert replay() == "0 deliveries replayed. The endpoint has no dead deliveries.\n"
+    assert "was delivered. To send it again, use `jobrunner webhooks resend`" in replay(f"--event={event}")
+    assert "is already waiting" in replay(f"--event={event - 1}")
+    assert "was deleted after its retention" in replay(f"--event={event + 1}")
+    assert states(conn) == ["pending"] * 3 + ["delivered"]
+
+
+@pytest.mark.slow
+def test_command_resends_a_range_of_several_batches(guarded, conn, endpoint):
+    def resend(*arguments):
+        return run(guarded.dsn(), "webhooks", "resend", endpoint, *arguments)
+
+    make_delivered(conn, endpoint, 10_000)
+    assert "either --event or --since" in resend("--yes")[2]
+    assert "no offset from UTC" in resend("--since=2020-01-01", "--yes")[2]
+    assert resend("--since=1h")[1] == ""
+    assert resend("--since=1h", "--yes")[1] == "10,003 deliveries will be sent again.\n"
+    assert set(states(conn)) == {"pending"}
+    conn.execute("update mdm.aa_webhook_endpoint set enabled = false")
+    said = resend("--since=3 days", "--yes")[1]
+    for part in ("no delivered or dead events", "may be missing", "The endpoint is disabled"):
+        assert part in said
+    result = json.loads(resend("--since=1h", "--yes", "--json")[1])
+    assert result == {"resent": 0, "endpoint_enabled": False, "retention_cutoff": None}

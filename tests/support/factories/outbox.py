@@ -51,6 +51,23 @@ def make_events(conn: Connection, tenant_id: UUID, count: int) -> None:
     )
 
 
+def make_delivered(conn: Connection, endpoint_id: UUID, count: int) -> list[int]:
+    """Write events that this endpoint has already got, and return their IDs in order."""
+    made = conn.execute(
+        """with events as (
+             insert into mdm.aa_outbox_event (tenant_id, event_type, planned_at, dispatched_at)
+             select w.tenant_id, 'e', now(), now()
+             from mdm.aa_webhook_endpoint w, generate_series(1, %(count)s)
+             where w.id = %(endpoint)s
+             returning id)
+           insert into mdm.aa_webhook_delivery (event_id, endpoint_id, status, attempts, response_status, completed_at)
+           select id, %(endpoint)s, 'delivered', 1, 204, now() from events
+           returning event_id""",
+        {"endpoint": endpoint_id, "count": count},
+    )
+    return sorted(row[0] for row in made)
+
+
 def take(conn: Connection, claimed: Row, limit: int | None = None, per_endpoint: int | None = None) -> list[Row]:
     """Take deliveries for a claimed job."""
     return call(

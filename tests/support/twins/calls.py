@@ -95,6 +95,7 @@ def arguments(job, tenant, found):
         "claim_job.tenant_ids": [(tenant,), (tenant, str(PARTNER.id))] if tenant else [None],
         "find_jobs_to_yield.kinds": [(kind,)] * (job["status"] == "running" and tenant == str(US.id)),
         "list_imports.import_id": [OMITTED, *found["imports"]], "import_data_types.entity_type_id": found["types"],
+        "resend_deliveries.since": ["-infinity"],
         "inspect_celery.options": [{"queue": "q"}], "send_email.idempotency_key": ["it"],
         "enqueue_email.payload": [{"to": ["ada@example.org"], "subject": "it", "text": "it"}],
         "list_emails.address": [OMITTED, "Ada@example.org"], "list_emails.job_id": [OMITTED, job_id],

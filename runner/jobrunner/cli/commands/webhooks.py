@@ -1,10 +1,11 @@
-"""The `webhooks` commands, which list and enable endpoints, and list and replay dead deliveries."""
+"""The `webhooks` commands, which list and enable endpoints, and list, replay and resend deliveries."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Annotated, Final
+from functools import partial
+from typing import Annotated, Any, Final
 from uuid import UUID
 
 import typer
@@ -13,11 +14,12 @@ from psycopg.errors import UndefinedFunction, UndefinedTable
 from jobrunner.cli.actions import confirmed
 from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, Reason, Yes, principal
 from jobrunner.cli.job_output import say_cut, say_none, show_list
-from jobrunner.cli.output import say
+from jobrunner.cli.output import cell, say, show, show_json
 from jobrunner.cli.session import open_session
 from jobrunner.db.queries import webhooks
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
+from jobrunner.formatting import instant
 
 ENDPOINT_COLUMNS: Final = {
     "endpoint": "endpoint_id",
@@ -30,10 +32,18 @@ DEAD_COLUMNS: Final = {
     "died": "completed_at",
     "last_error": "last_error",
 }
+DELIVERY_COLUMNS: Final = (
+    "event", "type", "object", "status", "attempts", "response", "created", "completed", "next_attempt", "last_error"
+)  # fmt: skip
 
-Limit = Annotated[int, typer.Option(min=1, max=ID_MAX, help="Maximum number of rows.")]
+Endpoint = Annotated[
+    UUID, typer.Argument(metavar="ENDPOINT", help="Endpoint id, as `jobrunner webhooks list` shows it.")
+]
+Limit = Annotated[int, typer.Option(metavar="N", min=1, max=ID_MAX, help="Maximum number of rows.")]
 
-group = typer.Typer(rich_markup_mode=None, help="List or enable webhook endpoints, and list or replay dead deliveries.")
+group = typer.Typer(
+    rich_markup_mode=None, help="List or enable webhook endpoints, and list, replay or resend deliveries."
+)
 
 
 @group.command("list")
@@ -48,9 +58,36 @@ def list_endpoints(limit: Limit = 50, dsn: Dsn = None, as_json: AsJson = False) 
         typer.echo(f"counts stop at {webhooks.COUNT_LIMIT:,}: there may be more deliveries", err=True)
 
 
+@group.command("deliveries")
+def list_deliveries(
+    endpoint: Endpoint,
+    event: Annotated[int | None, typer.Option(metavar="ID", min=1, max=ID_MAX, help="List only this event.")] = None,
+    before: Annotated[
+        int | None, typer.Option(metavar="ID", min=1, max=ID_MAX, help="List the events before this one.")
+    ] = None,
+    limit: Annotated[
+        int, typer.Option(metavar="N", min=1, max=webhooks.LIST_LIMIT, help="Maximum number of rows.")
+    ] = 50,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """List an endpoint's deliveries in any state, newest event first."""
+    with _webhook_session(dsn, "mdm_monitor") as session:
+        found = session.run(webhooks.deliveries(endpoint, limit, event_id=event, before=before))
+    say_none(found, "no delivery matches: events are deleted after their retention")
+    if as_json:
+        show_json([each._asdict() for each in found])
+    else:
+        show(DELIVERY_COLUMNS, [_delivery_row(each) for each in found], one_line=True)
+    if len(found) == limit and event is None:
+        typer.echo(f"there may be more than these {limit:,}: pass --before {found[-1].event_id}", err=True)
+
+
 @group.command("dead")
 def list_dead(
-    endpoint: Annotated[UUID | None, typer.Argument(help="Endpoint id. Default: all endpoints.")] = None,
+    endpoint: Annotated[
+        UUID | None, typer.Argument(metavar="[ENDPOINT]", help="Endpoint id. Default: all endpoints.")
+    ] = None,
     limit: Limit = 50,
     dsn: Dsn = None,
     as_json: AsJson = False,
@@ -65,8 +102,8 @@ def list_dead(
 
 @group.command()
 def replay(
-    endpoint: Annotated[UUID, typer.Argument(help="Endpoint id, as `jobrunner webhooks list` shows it.")],
-    event: Annotated[int | None, typer.Option(min=1, max=ID_MAX, help="Replay only this event.")] = None,
+    endpoint: Endpoint,
+    event: Annotated[int | None, typer.Option(metavar="ID", min=1, max=ID_MAX, help="Replay only this event.")] = None,
     reason: Reason = None,
     actor: Actor = None,
     yes: Yes = False,
@@ -78,12 +115,51 @@ def replay(
     with _webhook_session(dsn, "mdm_admin") as session:
         if yes or confirmed(f"replay {f'event {event}' if event else 'the dead deliveries'} to endpoint {endpoint}?"):
             count = session.run(call)
-            say(webhooks.describe_replay(count), {"replayed": count}, as_json=as_json)
+            said = webhooks.describe_replay(count, endpoint, event, session.run)
+            say(said, {"replayed": count}, as_json=as_json)
+            if as_json and not count:
+                typer.echo(said, err=True)
+
+
+@group.command()
+def resend(
+    endpoint: Endpoint,
+    event: Annotated[int | None, typer.Option(metavar="ID", min=1, max=ID_MAX, help="Send this event.")] = None,
+    since: Annotated[
+        str | None,
+        typer.Option(metavar="TIME", help="Send the events created since then: 2h (ago), or ISO 8601 with an offset."),
+    ] = None,
+    reason: Reason = None,
+    actor: Actor = None,
+    yes: Yes = False,
+    dsn: Dsn = None,
+    as_json: AsJson = False,
+) -> None:
+    """Send delivered or dead events to an endpoint again. Asks for confirmation unless you pass --yes."""
+    if (event is None) == (since is None):
+        raise UsageError("pass either --event or --since")
+    start = instant(since, past=True) if since is not None else None
+    next_batch = partial(webhooks.resend_deliveries, endpoint, reason, principal(actor), event_id=event, since=start)
+    what = f"event {event}" if event else f"the events since {cell(start)}"
+    with _webhook_session(dsn, "mdm_admin") as session:
+        if not (yes or confirmed(f"send {what} to endpoint {endpoint} again?")):
+            return
+        total = session.run(next_batch())
+        while total.cursor is not None:
+            typer.echo(f"{total.deliveries:,} so far, up to event {total.cursor['after_event_id']}", err=True)
+            batch = session.run(next_batch(cursor=total.cursor))
+            total = batch._replace(deliveries=total.deliveries + batch.deliveries)
+    fields = {
+        "resent": total.deliveries,
+        "endpoint_enabled": total.endpoint_enabled,
+        "retention_cutoff": total.retention_cutoff,
+    }
+    say(webhooks.describe_resending(total, event), fields, as_json=as_json)
 
 
 @group.command()
 def enable(
-    endpoint: Annotated[UUID, typer.Argument(help="Endpoint id, as `jobrunner webhooks list` shows it.")],
+    endpoint: Endpoint,
     reason: Reason = None,
     actor: Actor = None,
     dsn: Dsn = None,
@@ -95,10 +171,19 @@ def enable(
     say(webhooks.describe_enabling(changed), {"endpoint": endpoint, "changed": changed}, as_json=as_json)
 
 
+def _delivery_row(each: Any) -> list[Any]:
+    subject = " ".join(filter(None, (each.object_type, each.object_id))) or None
+    outcome = (each.status, each.attempts, each.response_status)
+    times = (each.created_at, each.completed_at, each.next_attempt_at)
+    return [each.event_id, each.event_type, subject, *outcome, *times, each.last_error]
+
+
 @contextmanager
 def _webhook_session(dsn: str | None, role: str) -> Iterator[Session]:
     with open_session(dsn, role) as session:
         try:
             yield session
         except (UndefinedFunction, UndefinedTable):
-            raise UsageError("the built-in kinds are not installed: run `jobrunner migrate` without --engine") from None
+            raise UsageError(
+                "the built-in kinds are not installed, or are out of date: run `jobrunner migrate` without --engine"
+            ) from None

@@ -1,26 +1,71 @@
-"""Queries about webhook endpoints and their dead deliveries. They need the built-in kinds."""
+"""Queries about webhook endpoints and their deliveries. They need the built-in kinds."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Callable
+from datetime import datetime
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from jobrunner.db.call import Call, function_call, value
+from psycopg.errors import UndefinedFunction
+from psycopg.types.json import Jsonb
+
+from jobrunner.db.call import Call, Rows, function_call, value
 
 COUNT_LIMIT: Final = 1000  # where mdm.list_webhook_endpoints stops counting
 REPLAY_LIMIT: Final = 10_000  # the most that one call of mdm.replay_deliveries accepts
+LIST_LIMIT: Final = 10_000  # the same for mdm.list_webhook_deliveries
+WHY_NOT_DEAD: Final = {
+    "delivered": "was delivered. To send it again, use `jobrunner webhooks resend`, or the endpoint's deliveries page",
+    "pending": "is already waiting to be sent",
+    "failed": "is already waiting for a retry",
+}
 
 
-def endpoints(limit: int) -> Call[list[Any]]:
-    """List the endpoints, those with a problem first."""
+class Resent(NamedTuple):
+    """The result of mdm.resend_deliveries. Unless `cursor` is None, another call must continue from there."""
+
+    deliveries: int
+    cursor: dict[str, Any] | None
+    endpoint_enabled: bool
+    retention_cutoff: datetime | None
+
+
+def endpoints(limit: int, search: str = "") -> Call[list[Any]]:
+    """List the endpoints, those with a problem first. `search` is part of an ID, a tenant's name or a visible URL."""
     return Call(
         """select endpoint_id, tenant_id, tenant_name, url, state, waiting, dead, last_error
            from mdm.list_webhook_endpoints()
+           where strpos(lower(concat_ws(' ', endpoint_id, tenant_name, url)), lower(%(search)s)) > 0
            order by state in ('failing', 'disabled') desc, dead desc, tenant_name, url, endpoint_id
            limit %(limit)s""",
         list,
-        {"limit": limit},
+        {"limit": limit, "search": search},
         named=True,
+    )
+
+
+def endpoint(endpoint_id: UUID) -> Call[list[Any]]:
+    """Return an endpoint, or no row."""
+    sql = """select endpoint_id, tenant_id, tenant_name, url, state
+             from mdm.list_webhook_endpoints()
+             where endpoint_id = %(endpoint_id)s"""
+    return Call(sql, list, {"endpoint_id": endpoint_id}, named=True)
+
+
+def deliveries(
+    endpoint_id: UUID, limit: int, *, event_id: int | None = None, before: int | None = None
+) -> Call[list[Any]]:
+    """List an endpoint's deliveries, newest event first: all, that of one event, or those before an event."""
+    return function_call(
+        "list_webhook_deliveries",
+        list,
+        "event_id, event_type, object_type, object_id, status, attempts, response_status, last_error, created_at, "
+        "next_attempt_at, completed_at",
+        endpoint_id=endpoint_id,
+        event_id=event_id,
+        limit=limit,
+        options=Jsonb({"before_event_id": before}),
     )
 
 
@@ -53,6 +98,34 @@ def replay_deliveries(
     )
 
 
+def resend_deliveries(
+    endpoint_id: UUID,
+    reason: str | None,
+    actor_principal_id: UUID | None = None,
+    *,
+    event_id: int | None = None,
+    since: datetime | None = None,
+    cursor: dict[str, Any] | None = None,
+) -> Call[Resent]:
+    """Requeue an endpoint's completed delivery of one event, or the next batch of those since a time."""
+    return function_call(
+        "resend_deliveries",
+        _resent,
+        endpoint_id=endpoint_id,
+        event_id=event_id,
+        since=since,
+        options=Jsonb({"cursor": cursor}),
+        reason=reason,
+        actor_principal_id=actor_principal_id,
+    )
+
+
+def _resent(rows: Rows) -> Resent:
+    found = value(rows)
+    cutoff = found["retention_cutoff"] and datetime.fromisoformat(found["retention_cutoff"])
+    return Resent(found["resent"], found["cursor"], found["endpoint_enabled"], cutoff)
+
+
 def enable_endpoint(endpoint_id: UUID, reason: str | None, actor_principal_id: UUID | None = None) -> Call[bool]:
     """Enable an endpoint and lift its pause. Returns False if there was nothing to do."""
     return function_call(
@@ -67,7 +140,36 @@ def describe_enabling(changed: bool) -> str:
     return "It was enabled already, and nothing was delayed."
 
 
-def describe_replay(count: int) -> str:
-    """Describe the result of replay_deliveries."""
-    rest = " Repeat this for the rest." if count == REPLAY_LIMIT else ""
-    return f"{count:,} {'delivery' if count == 1 else 'deliveries'} replayed.{rest}"
+def describe_replay(count: int, endpoint_id: UUID, event_id: int | None, ask: Callable[[Call[list[Any]]], Any]) -> str:
+    """Describe the result of replay_deliveries. If it did nothing, `ask` runs a query that finds out why."""
+    said = f"{_deliveries(count)} replayed."
+    if count:
+        return f"{said} Repeat this for the rest." if count == REPLAY_LIMIT else said
+    if event_id is None:
+        return f"{said} The endpoint has no dead deliveries."
+    try:
+        found = ask(deliveries(endpoint_id, 1, event_id=event_id))
+    except UndefinedFunction:  # an older schema
+        return f"{said} The endpoint has no dead delivery of event {event_id}."
+    if found and found[0].created_at and found[0].status in WHY_NOT_DEAD:
+        return f"{said} Event {event_id} {WHY_NOT_DEAD[found[0].status]}."
+    return f"{said} Event {event_id} was not meant for this endpoint, or was deleted after its retention."
+
+
+def describe_resending(resent: Resent, event_id: int | None) -> str:
+    """Describe the result of resend_deliveries, for one event or for a whole range."""
+    said = [f"{_deliveries(resent.deliveries)} will be sent again."]
+    if not resent.deliveries and event_id is not None:
+        said.append(f"Event {event_id} is already waiting to be sent.")
+    elif not resent.deliveries:
+        said.append("The endpoint has no delivered or dead events from that period.")
+    if resent.retention_cutoff:
+        cutoff = resent.retention_cutoff.astimezone().isoformat(" ", "seconds")
+        said.append(f"Events from before {cutoff} may be missing, because their retention has ended.")
+    if not resent.endpoint_enabled:
+        said.append("The endpoint is disabled, and gets nothing until you enable it.")
+    return " ".join(said)
+
+
+def _deliveries(count: int) -> str:
+    return f"{count:,} {'delivery' if count == 1 else 'deliveries'}"
