@@ -6,6 +6,7 @@ Starting over would be slow for cheap rows, and for expensive rows it would keep
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from statistics import median_low
 from typing import Final
 
 from jobrunner.errors import Snooze
@@ -13,56 +14,55 @@ from jobrunner.job import Context, Job
 
 MAX_ROWS: Final = 5000
 MAX_REMEMBERED: Final = 10_000  # a job that another process resumes leaves its entry behind
-# If half the rows still take this share of the time, most of that time is overhead, such as a slow commit.
-OVERHEAD_SHARE: Final = 0.75
-# Chunks then grow while they take at most the first multiple of the overhead, and do not shrink up to the second.
-GROW_UP_TO: Final = 1.2
-KEEP_UP_TO: Final = 1.5
-# A stall can leave a size too small to halve or to grow by a whole row. So a small size that stays is tried doubled.
-FEW_ROWS: Final = 32
-CHUNKS_BETWEEN_TRIALS: Final = 25
+CHUNKS_BETWEEN_PROBES: Final = 20
+SAMPLES: Final = 5  # their median ignores a stall
+CHUNKS_BETWEEN_FIRST_PROBES: Final = 2  # until there are that many samples
 
 
 @dataclass(slots=True)
 class ChunkSize:
-    """The number of rows for the next chunk. It stops shrinking when that does not shorten the chunks."""
+    """The number of rows for the next chunk, such that it takes about `target_seconds`.
+
+    A chunk also has an overhead, which fewer rows would not shorten: round trips, the commit, statement triggers. So
+    now and then a chunk of one row, a probe, measures it. If it takes up most of the target, chunks may take longer.
+    """
 
     rows: int
     target_seconds: float
-    overhead_seconds: float = 0.0  # the time that any chunk takes, if that is known to be most of it
-    # The most rows and the longest time since the size last halved.
-    peak_rows: int = 0
-    peak_seconds: float = 0.0
-    repeats: int = 0  # of the present size
+    single_row_seconds: tuple[float, ...] = ()  # of the latest chunks of one row
+    chunks_since_probe: int = 0
+    rows_after_probe: int | None = None  # set while the next chunk is a probe
     is_resumed: bool = False  # the size is from an earlier run, which gave way after a chunk
 
     def adjust(self, seconds: float) -> None:
         """Choose the next size, after a chunk of the present size took `seconds`."""
-        self._estimate_overhead(seconds)
-        rows = int(self.rows * self.target_seconds / max(seconds, 0.001))
-        if seconds <= GROW_UP_TO * self.overhead_seconds:
-            rows = 2 * self.rows
-        elif seconds <= KEEP_UP_TO * self.overhead_seconds:
-            rows = max(rows, self.rows)
-        else:
-            self.overhead_seconds = 0.0
-        rows = max(1, min(rows, 2 * self.rows, MAX_ROWS))
-        if rows == self.rows < FEW_ROWS and self.repeats >= CHUNKS_BETWEEN_TRIALS:
-            rows *= 2
-        self.repeats = self.repeats + 1 if rows == self.rows else 0
-        self.rows = rows
+        if seconds < self._overhead_seconds() / 3:  # whatever made the chunks slow has ended
+            self.single_row_seconds = ()
+        if self.rows == 1:
+            self.single_row_seconds = (*self.single_row_seconds, seconds)[-SAMPLES:]
+        self.rows = self.rows_after_probe or self._fitting_rows(seconds)
+        self.rows_after_probe = None
+        self.chunks_since_probe += 1
+        has_samples = len(self.single_row_seconds) == SAMPLES
+        if self.chunks_since_probe > (CHUNKS_BETWEEN_PROBES if has_samples else CHUNKS_BETWEEN_FIRST_PROBES):
+            self.chunks_since_probe = 0
+            if self.rows > 1:
+                self.rows_after_probe = self.rows
+                self.rows = 1
+            else:  # only a second row can show whether the time is that of the row, or overhead
+                self.rows = 2
 
-    def _estimate_overhead(self, seconds: float) -> None:
-        if seconds < OVERHEAD_SHARE * self.overhead_seconds:
-            self.overhead_seconds = 0.0
-        if 2 * self.rows > self.peak_rows:
-            self.peak_rows = max(self.peak_rows, self.rows)
-            self.peak_seconds = max(self.peak_seconds, seconds)
-            return
-        if seconds > OVERHEAD_SHARE * self.peak_seconds:
-            self.overhead_seconds = min(seconds, self.peak_seconds)
-        self.peak_rows = self.rows
-        self.peak_seconds = seconds
+    def _overhead_seconds(self) -> float:
+        return median_low(self.single_row_seconds or (0.0,))
+
+    def _fitting_rows(self, seconds: float) -> int:
+        overhead_seconds = self._overhead_seconds()
+        # Beside a large overhead, the rows get up to the target for themselves, and at least half the overhead, or its
+        # variation would hide their time. They never get as much as the overhead, which may be one slow row's time.
+        rows_seconds = max(min(0.75 * overhead_seconds, self.target_seconds), 0.5 * overhead_seconds)
+        allowed_seconds = max(self.target_seconds, overhead_seconds + rows_seconds)
+        rows = self.rows * allowed_seconds / max(seconds, 0.001)
+        return 1 if rows < 2 else min(round(rows), 2 * self.rows, MAX_ROWS)
 
 
 _size_by_job: Final[dict[int, ChunkSize]] = {}

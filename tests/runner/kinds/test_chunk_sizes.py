@@ -1,6 +1,7 @@
 """The size of a job's chunks follows the time that they take."""
 
 import random
+from statistics import median
 
 import pytest
 
@@ -11,11 +12,12 @@ ROW = 0.0001
 
 
 def run(size, costs):
-    """Return the rows and seconds of each chunk. A cost is the overhead and the time of a row."""
+    """Return the rows and seconds of each chunk but the probes. A cost is the overhead and the time of a row."""
     chunks = []
     for overhead, per_row in costs:
         seconds = overhead + size.rows * per_row
-        chunks.append((size.rows, seconds))
+        if size.rows_after_probe is None:
+            chunks.append((size.rows, seconds))
         size.adjust(seconds)
     return chunks
 
@@ -53,8 +55,10 @@ def test_chunks_stay_large_while_the_overhead_creeps_up():
 
 
 def test_expensive_rows_still_shrink_a_chunk_to_one_row():
-    chunks = run(ChunkSize(500, TARGET), [(0.002, ROW)] * 20 + [(0.002, 1.0)] * 20)
-    assert [rows for rows, _ in chunks[21:]] == [1] * 19
+    size = ChunkSize(500, TARGET)
+    run(size, [(0.002, ROW)] * 16)
+    chunks = run(size, [(0.002, 1.0)] * 20)
+    assert [rows for rows, _ in chunks[1:]] == [1] * 19
 
 
 @pytest.mark.parametrize("slow_chunks", [2, 50])
@@ -73,4 +77,48 @@ def test_chunks_recover_from_a_stall_that_shrank_them_to_one_row(overhead):
 def test_expensive_rows_are_seldom_tried_in_pairs():
     rows = [rows for rows, _ in run(ChunkSize(1, TARGET), [(0.002, 1.0)] * 200)]
     assert max(rows) == 2
-    assert rows.count(2) <= 10
+    assert rows[10:].count(2) <= 10
+
+
+def simulate(seed, overhead, sigma, per_row, target=TARGET):
+    """Return the rows a second of 300 chunks whose overhead varies, with the probes, and the size of each."""
+    noise = random.Random(seed)
+    size = ChunkSize(500, target)
+    sizes = []
+    total_seconds = 0
+    for _ in range(300):
+        seconds = overhead * noise.lognormvariate(0, sigma) + size.rows * per_row
+        sizes.append(size.rows)
+        total_seconds += seconds
+        size.adjust(seconds)
+    return sum(sizes) / total_seconds, sizes
+
+
+@pytest.mark.parametrize(("overhead", "target"), [(0.16, TARGET), (0.6, TARGET), (0.6, 0.5), (5.0, TARGET)])
+def test_overhead_that_varies_keeps_half_the_pace_of_a_steady_one(overhead, target):
+    steady, _ = simulate(0, overhead, 0, 3 * ROW, target)
+    for seed in range(20):
+        varying, _ = simulate(seed, overhead, 0.3, 3 * ROW, target)
+        assert varying > steady / 2
+
+
+@pytest.mark.parametrize("per_row", [ROW, 0.01, 0.05])
+def test_probes_neither_slow_a_local_job_nor_lengthen_its_chunks(per_row):
+    pace, sizes = simulate(1, 0.005, 0.3, per_row)
+    assert pace > 0.95 / per_row
+    assert max(sizes[1:]) * per_row < 1.05 * TARGET
+
+
+def test_slow_rows_make_small_chunks_over_a_line_that_varies():
+    for seed in range(20):
+        _, sizes = simulate(seed, 0.18, 0.3, 0.05)
+        assert median(sizes) <= 6
+
+
+def test_stall_during_a_probe_does_not_lengthen_the_chunks():
+    size = ChunkSize(500, TARGET)
+    run(size, [(0.002, ROW)] * 16)
+    while size.rows > 1:
+        run(size, [(0.002, ROW)])
+    chunks = run(size, [(0.3, ROW)] + [(0.002, ROW)] * 30)
+    assert max(seconds for _, seconds in chunks) < 1.05 * TARGET

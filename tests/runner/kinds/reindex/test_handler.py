@@ -19,7 +19,7 @@ from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.errors import Cancelled, PermanentError, Snooze
 from jobrunner.job import Job
 from jobrunner.kinds import HANDLERS
-from jobrunner.kinds.reindex.handler import FIRST_ROWS, reindex
+from jobrunner.kinds.reindex.handler import CHUNK_SECONDS, FIRST_ROWS, reindex
 
 Connect = Callable[..., Connection]
 
@@ -205,3 +205,22 @@ def test_reindex_passes_other_errors_on(conn: Connection, worker: Connection, te
             reindex(running, LentContext(worker, running))
     finally:
         conn.execute("alter table mdm.ddm_entity drop constraint never_stale")
+
+
+@pytest.mark.slow
+def test_time_of_a_deferred_trigger_makes_chunks_small(conn, worker, tenant, many):
+    """The trigger makes the commit of the first chunk take at least twice the target."""
+    conn.execute(f"""
+        create function public.dawdle() returns trigger language plpgsql as $$
+        begin perform pg_sleep({2 * CHUNK_SECONDS / FIRST_ROWS}); return null; end $$;
+        create constraint trigger dawdle after update on mdm.ddm_entity initially deferred
+        for each row execute function public.dawdle()""")
+    try:
+        running = enqueued(conn, tenant)
+        ctx = LentContext(worker, running)
+        ctx.after_chunk = lambda chunks: setattr(ctx, "cancelled", chunks == 2)
+        with pytest.raises(Cancelled):
+            reindex(running, ctx)
+    finally:
+        conn.execute("drop function public.dawdle cascade")
+    assert FIRST_ROWS < progress(conn, running.id)["rows_rebuilt"] <= 1.5 * FIRST_ROWS
