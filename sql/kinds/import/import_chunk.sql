@@ -18,7 +18,8 @@ set plan_cache_mode = force_generic_plan
 -- Each word over 2 kB that is left out of a search vector would send a notice.
 set client_min_messages = warning
 -- The session that fills the pending list of a GIN index must merge it, and a chunk holds its rows meanwhile.
-set gin_pending_list_limit = '64kB'
+-- A much smaller limit would log the same pages of an index again with each merge.
+set gin_pending_list_limit = '1MB'
 as $$
 declare
   c_small_upload constant int := 10000;

@@ -12,7 +12,8 @@ set jit = off
 -- Each word longer than 2 kB is skipped with a notice.
 set client_min_messages = warning
 -- The session that fills the pending list of a GIN index must merge it, and a chunk holds its rows meanwhile.
-set gin_pending_list_limit = '64kB'
+-- A much smaller limit would log the same pages of an index again with each merge.
+set gin_pending_list_limit = '1MB'
 as $$
 declare
   v_limit int := coalesce(p_limit, 1000);

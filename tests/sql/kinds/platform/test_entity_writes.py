@@ -63,13 +63,13 @@ def test_trigger_can_tell_which_job_and_import_is_writing(conn, connect, tenant,
 
 def test_chunks_keep_the_pending_list_of_a_platforms_gin_index_short(conn, tenant, thing):
     pending_kb = "select 8 * gin_clean_pending_list('mdm.platform_search')"
-    given = [(str(n), {"name": " ".join(f"w{n}x{word}" for word in range(100))}) for n in range(100)]
+    given = [(str(n), {"name": " ".join(f"w{n}x{word}" for word in range(1000))}) for n in range(100)]
     with conn.transaction(force_rollback=True):
         conn.execute("create index platform_search on mdm.ddm_entity using gin (search_vector)")
         upload(conn, tenant, thing, given)
         run_chunks(conn, claimed_import(conn))
-        assert value(conn, pending_kb) <= 64
+        assert value(conn, pending_kb) <= 1024
         make_stale(conn)
         enqueue(conn)
         assert chunk(conn, claim_one(conn))["rows_changed"] == 100
-        assert value(conn, pending_kb) <= 64
+        assert value(conn, pending_kb) <= 1024
