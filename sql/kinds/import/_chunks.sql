@@ -1,4 +1,4 @@
--- A chunk goes through five steps: _read_chunk, _check_values, _validate_chunk, _plan_chunk and _apply_chunk. Each
+-- A chunk goes through five steps: _read_chunk, _check_values, _validate_chunk, _plan_chunk and _store_chunk. Each
 -- calls the one before it, and only the last writes. The first three are in _validation.sql.
 --
 -- The statistics never describe a running import: the planner expects one row where there are thousands. So nested
@@ -100,13 +100,15 @@ as $$
 $$;
 
 -- Stores the new and changed entities of a chunk unless p_dry_run, and marks and counts its rows.
--- Writes ddm_entity (in key order, against deadlocks), aa_import_row and aa_import_state.
-create or replace function mdm._apply_chunk(
+-- If another transaction keeps an entity that the chunk changes, it stores nothing, and returns the first such row.
+-- Writes ddm_entity (new entities in key order, against deadlocks), aa_import_row and aa_import_state.
+create or replace function mdm._store_chunk(
   p_import mdm.aa_import,
   p_until int,
   p_dry_run boolean,
   out o_imported int,
-  out o_rejected int)
+  out o_rejected int,
+  out o_locked_row int)
 language plpgsql
 set enable_nestloop = off
 set jit = off
@@ -120,9 +122,18 @@ declare
   v_later_rows jsonb[];
   v_row jsonb;
 begin
-  with planned as materialized (
+  with wanted as materialized (
     select p.row_no, p.entity_key, p.entity_id, p.attributes, p.stored, p.patch, p.result, p.outcome, p.error
     from mdm._plan_chunk(p_import, p_until, v_is_merge, p_dry_run) p
+  ),
+  held as materialized (
+    select min(w.row_no) as row_no
+    from unnest(mdm._lock_entities_briefly(p_import.tenant_id, p_import.entity_type_id,
+      array(select c.entity_key from wanted c where c.outcome = 'changed' and not p_dry_run))) k (key)
+    join wanted w on w.entity_key = k.key
+  ),
+  planned as not materialized (
+    select w.* from wanted w where (select h.row_no from held h) is null
   ),
   written as materialized (
     insert into mdm.ddm_entity as e (tenant_id, entity_type_id, entity_key, attributes)
@@ -201,8 +212,9 @@ begin
           'old', mdm._shorten_value(c.old), 'new', mdm._shorten_value(c.new))
         from changes c
         order by c.row_no, c.key
-        limit c_max_changes)))
-  into o_imported, o_rejected, v_inserted, v_later_rows, v_progress
+        limit c_max_changes))),
+    (select h.row_no from held h)
+  into o_imported, o_rejected, v_inserted, v_later_rows, v_progress, o_locked_row
   from results x;
 
   if not p_dry_run and v_inserted < (v_progress ->> 'new')::int then

@@ -224,7 +224,7 @@ begin
   loop
     v_until := (mdm._next_import_rows(v_import, c_chunk_rows)).o_until;
     exit when v_until is null;
-    perform mdm._apply_chunk(v_import, v_until, true);
+    perform mdm._store_chunk(v_import, v_until, true);
     v_import.last_row_no := v_until;
   end loop;
   return query

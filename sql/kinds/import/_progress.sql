@@ -1,22 +1,31 @@
 -- Reports how far an import has come, as the progress of its job.
 -- p_total counts the rows that are pending or rejected when a pass starts, and later calls keep it. rows_total would
 -- not do, because it lacks the rows that an earlier pass has rejected, whereas rows_rejected has them.
+-- p_locked_row is a row whose entity another transaction holds. The next chunk and the handler read it from here.
 create or replace function mdm._report_import_progress(
   p_job_id bigint,
   p_lease_no bigint,
   p_import_id uuid,
-  p_total int)
+  p_total int,
+  p_locked_row int)
 returns void
 language plpgsql
 as $$
 declare
   v_total int := coalesce(p_total, (mdm.get_step(p_job_id, p_lease_no, 'progress') ->> 'total')::int);
   v_import mdm.aa_import;
+  v_progress jsonb;
 begin
   select i.* into v_import from mdm.aa_import i where i.id = p_import_id;
-  perform mdm.save_step(p_job_id, p_lease_no, 'progress', jsonb_build_object(
+  v_progress := jsonb_build_object(
     'done', v_import.rows_imported + v_import.rows_rejected,
     'total', greatest(v_total, v_import.rows_total, v_import.rows_imported + v_import.rows_rejected),
-    'note', format('%s stored, %s rejected', v_import.rows_imported, v_import.rows_rejected)));
+    'note', format('%s stored, %s rejected', v_import.rows_imported, v_import.rows_rejected));
+  if p_locked_row is not null then
+    v_progress := v_progress || jsonb_build_object(
+      'locked_row', p_locked_row,
+      'note', format('%s; the entity of row %s was locked', v_progress ->> 'note', p_locked_row));
+  end if;
+  perform mdm.save_step(p_job_id, p_lease_no, 'progress', v_progress);
 end
 $$;

@@ -1,6 +1,6 @@
 -- One chunk of a bulk_import. The caller commits, and finishes the job in the last chunk's transaction. After a crash,
 -- the import resumes behind the last committed chunk.
--- Lock order: the job, aa_import, aa_import_state, aa_import_lock, then entities by key.
+-- Lock order: the job, aa_import, aa_import_state, aa_import_lock, then entities, as _locks.sql describes.
 create or replace function mdm.import_chunk(
   p_job_id bigint,
   p_lease_no bigint,
@@ -28,6 +28,8 @@ declare
   v_earlier record;
   v_until int;
   v_rows int;
+  v_locked_row int;
+  v_chunk record;
 begin
   perform mdm.require_isolation();
   perform mdm.require_visible_rows('{ddm_entity_type_attribute}', p_insert => '{ddm_entity}',
@@ -63,7 +65,8 @@ begin
   if v_import.status = 'pending' or v_import.rows_total is null then
     rows_rejected := mdm._start_import(v_import);
     perform mdm._report_import_progress(p_job_id, p_lease_no, v_import.id,
-      (select count(*)::int from mdm.aa_import_row r where r.import_id = v_import.id and r.status <> 'imported'));
+      (select count(*)::int from mdm.aa_import_row r where r.import_id = v_import.id and r.status <> 'imported'),
+      null);
     return next;
     return;
   elsif exists (select from mdm.aa_import_state s where s.import_id = v_import.id and s.progress is null) then
@@ -71,12 +74,28 @@ begin
   end if;
 
   select n.o_until, n.o_rows into v_until, v_rows from mdm._next_import_rows(v_import, v_limit) n;
+  -- The report reads the whole upload. Unless that is small, it gets a call of its own, which locks no entity.
+  is_last := v_rows = 0 or (v_rows < v_limit and v_until <= c_small_upload);
   if p_reject is not null and v_limit = 1 then
     rows_rejected := mdm._reject_import_row(v_import, v_until, p_reject);
   else
-    select a.o_imported, a.o_rejected
-    into rows_imported, rows_rejected
-    from mdm._apply_chunk(v_import, v_until, false) a;
+    v_locked_row := (mdm.get_step(p_job_id, p_lease_no, 'progress') ->> 'locked_row')::int;
+    if v_locked_row > v_import.last_row_no and v_locked_row <= v_until then
+      -- End before the row whose entity was locked. If it is the next row, take it alone.
+      v_until := greatest(v_locked_row - 1, (mdm._next_import_rows(v_import, 1)).o_until);
+      v_locked_row := nullif(v_locked_row, v_until);
+      is_last := false;
+    else
+      v_locked_row := null;
+    end if;
+    v_chunk := mdm._store_chunk(v_import, v_until, false);
+    rows_imported := v_chunk.o_imported;
+    rows_rejected := v_chunk.o_rejected;
+    if v_chunk.o_locked_row is not null then
+      v_locked_row := v_chunk.o_locked_row;
+      v_until := v_import.last_row_no;
+      is_last := false;
+    end if;
   end if;
 
   update mdm.aa_import i
@@ -87,9 +106,7 @@ begin
     error = null,
     completed_at = null
   where i.id = v_import.id;
-  perform mdm._report_import_progress(p_job_id, p_lease_no, v_import.id, null);
-  -- The report reads the whole upload. Unless that is small, it gets a call of its own, which locks no entity.
-  is_last := v_rows = 0 or (v_rows < v_limit and v_until <= c_small_upload);
+  perform mdm._report_import_progress(p_job_id, p_lease_no, v_import.id, null, v_locked_row);
   if is_last then
     perform mdm._end_import(v_import.id);
   end if;
@@ -101,6 +118,8 @@ comment on function mdm.import_chunk(bigint, bigint, int, text) is
   'Converts, validates and stores the next p_limit (1 to 10,000) rows of a claimed bulk_import, and later rows that '
   'they refer to. The first call only matches keys across the whole upload, or releases the job if an earlier import '
   'must finish first. When is_last is true, finish the job in the same transaction. With p_limit 1, p_reject rejects '
-  'the next row for that reason. While the kind is paused, it only calls yield_job: commit, and stop when '
+  'the next row for that reason. A call waits about 0.3 seconds for entities that other transactions hold, and then '
+  'stores nothing and sets locked_row in the job''s progress: commit, and call again. The next calls stop before that '
+  'row until its entity is free. While the kind is paused, it only calls yield_job: commit, and stop when '
   'lease_state is no longer running. Errors: MJ001 lease lost, MJ005 unknown import, invalid limit, or a value of an '
   'unknown data type, MJ007 an index login could replace the vector function.';

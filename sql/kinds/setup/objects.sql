@@ -38,7 +38,6 @@ set mdm.objects_of_kinds = '
   routine _abandoned_objects 4 text text _int8 _int8;
   routine _add_import_progress 3 uuid jsonb int4;
   routine _advance_outbox_scan 3 int8 int4 bool;
-  routine _apply_chunk 3 aa_import int4 bool;
   routine _attribute_index 2 uuid text;
   routine _attribute_index_name 2 uuid text;
   routine _audit_job 4 text int8 uuid jsonb;
@@ -106,6 +105,7 @@ set mdm.objects_of_kinds = '
   routine _link_rows 1 aa_import;
   routine _list_entities 2 uuid uuid;
   routine _lock_due_deliveries 5 int8 int4 int4 _uuid _timestamptz;
+  routine _lock_entities_briefly 3 uuid uuid _text;
   routine _lock_import 2 int8 int8;
   routine _lock_import_type 1 aa_import;
   routine _lock_other_tenants_events 3 _uuid int8 int8;
@@ -141,7 +141,7 @@ set mdm.objects_of_kinds = '
   routine _reject_import_row 3 aa_import int4 text;
   routine _reject_repeats 3 aa_import _int4 _int4;
   routine _render_event 2 int8 timestamptz;
-  routine _report_import_progress 4 int8 int8 uuid int4;
+  routine _report_import_progress 5 int8 int8 uuid int4 int4;
   routine _requeue_deliveries 5 uuid _int8 _text jsonb uuid;
   routine _require_current_reader 1 aa_import;
   routine _require_endpoint 1 uuid;
@@ -169,6 +169,7 @@ set mdm.objects_of_kinds = '
   routine _staged_key 2 text uuid;
   routine _start_import 1 aa_import;
   routine _start_or_resume_reindex 2 aa_job uuid;
+  routine _store_chunk 3 aa_import int4 bool;
   routine _store_deliveries 3 int8 int8 jsonb;
   routine _take_dead_jobs 1 text;
   routine _track_import 1 aa_import;

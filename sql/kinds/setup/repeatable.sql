@@ -48,6 +48,7 @@
 \ir ../import/import_rejects.sql
 \ir ../import/_passes.sql
 \ir ../import/_progress.sql
+\ir ../import/_locks.sql
 \ir ../import/enqueue_bulk_import.sql
 \ir ../import/import_blocker.sql
 \ir ../import/import_needs_whole_upload.sql

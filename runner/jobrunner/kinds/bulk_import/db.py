@@ -50,23 +50,27 @@ def whole_upload_timeout(conn: psycopg.Connection[Any]) -> Iterator[None]:
 
 
 class ImportChunk(NamedTuple):
-    """What a chunk did."""
+    """What a chunk did. It was cut short if the previous one had found the entity of `locked_row` locked."""
 
     rows_imported: int
     rows_rejected: int
     is_last: bool
+    locked_row: int | None
 
 
 def import_chunk(conn: psycopg.Connection[Any], job: Job, limit: int, reject: str | None) -> ImportChunk:
     """Check and store the next `limit` rows of the upload. `reject` says why the next row cannot be stored."""
-    query = "select mdm.import_needs_whole_upload(%s, %s, %s)"
-    [(needs_whole_upload,)] = conn.cursor(row_factory=tuple_row).execute(query, (job.id, job.lease_no, limit))
+    cursor = conn.cursor(row_factory=tuple_row)
+    [(needs_whole_upload, locked_row)] = cursor.execute(
+        "select mdm.import_needs_whole_upload(%s, %s, %s), (mdm.get_step(%s, %s, 'progress') ->> 'locked_row')::int",
+        (job.id, job.lease_no, limit, job.id, job.lease_no),
+    )
     with whole_upload_timeout(conn) if needs_whole_upload else nullcontext():
-        [chunk] = conn.cursor(row_factory=args_row(ImportChunk)).execute(
+        [(rows_imported, rows_rejected, is_last)] = cursor.execute(
             "select rows_imported, rows_rejected, is_last from mdm.import_chunk(%s, %s, %s, %s)",
             (job.id, job.lease_no, limit, reject),
         )
-    return chunk
+    return ImportChunk(rows_imported, rows_rejected, is_last, locked_row)
 
 
 class Blocker(NamedTuple):

@@ -20,6 +20,9 @@ from jobrunner.kinds.errors import message_of, no_retry_for_bad_input
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5
 FIRST_ROWS: Final = 125  # few, because the cost of a row is not known yet, and a job cannot give way within a chunk
+# Each chunk waits a moment for a locked entity. After this many in vain, the worker takes another job.
+MAX_WAITS: Final = 6
+SNOOZE_SECONDS: Final = 5.0
 # Classes of SQLSTATE that say nothing about a row: connection, transaction, login, rights and names, resources, locks,
 # an operator's intervention, the system, other servers, a lost lease. Whatever else the database or a trigger of the
 # platform answers, refuses a row.
@@ -37,7 +40,8 @@ def bulk_import(job: Job, ctx: Context) -> None:
     """Import an upload in chunks. After a crash or an error, the next run continues behind the last chunk.
 
     The last chunk finishes the job. A bad row is rejected and does not fail the job. Raises PermanentError for a
-    bad payload or an unknown data type, and Snooze while an earlier import must finish first, or to give way.
+    bad payload or an unknown data type, and Snooze while an earlier import must finish first, when another transaction
+    holds an entity for too long, or to give way.
     """
     has_import = False
     try:
@@ -66,6 +70,7 @@ def _import(job: Job, ctx: Context) -> None:
     """Import chunk after chunk. Smaller chunks isolate a row that the database refuses, until it is alone."""
     size = first_size(job, FIRST_ROWS, CHUNK_SECONDS)
     has_started = size.is_resumed
+    waits = 0
     ctx.give_way()  # the first call only tells the runner, which can then ask during the first chunk
     while True:
         ctx.raise_if_cancelled()
@@ -78,12 +83,20 @@ def _import(job: Job, ctx: Context) -> None:
             if size.rows > 1:
                 size.rows = max(1, size.rows // 8)
                 continue
+            began = monotonic()
             done = _chunk(job, ctx, 1, reject=str(error))
         if done.is_last:
             ctx.logger.info("import_done")
             return
-        size.adjust(monotonic() - began)
-        give_way(job, ctx, size)
+        if done.locked_row is None:
+            size.adjust(monotonic() - began)
+        if done.locked_row is None or done.rows_imported or done.rows_rejected:
+            waits = 0
+            give_way(job, ctx, size)
+            continue
+        waits += 1
+        if waits >= MAX_WAITS:
+            raise Snooze(SNOOZE_SECONDS, f"waiting for a transaction that holds the entity of row {done.locked_row}")
 
 
 @contextmanager

@@ -13,6 +13,7 @@ drop function if exists
   mdm._reindex_place(mdm.aa_job, uuid),
   mdm._abandon_imports(bigint[], boolean),
   mdm._begin_import(mdm.aa_import),
+  mdm._apply_chunk(mdm.aa_import, int, boolean),
   mdm._convert_rows(mdm.aa_import, int),
   mdm._import_problems(mdm.aa_import, int),
   mdm._list_entities(uuid, uuid, bigint),
