@@ -1,4 +1,7 @@
-"""A proxy that adds a network's round trip to the server's Unix socket. Arguments: its path, the server's, seconds.
+"""A proxy that adds a network's round trip to the server's Unix socket.
+
+Arguments: its path, the server's, the round trip's median in seconds, and optionally the sigma of its
+log-normal variation.
 
 It passes requests on at once and holds replies for the whole round trip, which needs one timer instead of two.
 """
@@ -8,8 +11,10 @@ from __future__ import annotations
 import select
 import socket
 import sys
-from collections import deque
 from contextlib import suppress
+from heapq import heappop, heappush
+from itertools import count
+from random import Random
 from time import monotonic
 from typing import Final
 
@@ -19,14 +24,19 @@ READ_BYTES: Final = 256 * 1024
 class Proxy:
     """One thread for all connections. It never blocks on a slow reader."""
 
-    def __init__(self, path: str, server_path: str, delay_seconds: float) -> None:
+    def __init__(self, path: str, server_path: str, delay_seconds: float, sigma: float = 0) -> None:
         self._server_path = server_path
         self._delay_seconds = delay_seconds
+        self._sigma = sigma
+        self._random = Random(1)
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(path)
         self._listener.listen(128)
         self._sources: dict[socket.socket, tuple[socket.socket, bool]] = {}  # the other end; whether to hold data
-        self._held: deque[tuple[float, socket.socket, bytes]] = deque()  # when due, for whom, and what; b"" is EOF
+        # A heap: when due, in which order received, for whom, and what; b"" is EOF.
+        self._held: list[tuple[float, int, socket.socket, bytes]] = []
+        self._numbers = count()
+        self._last_due: dict[socket.socket, float] = {}  # a connection's data must stay in order
         self._unsent: dict[socket.socket, bytes] = {}
         self._closing: set[socket.socket] = set()  # to close once their unsent data is out
 
@@ -44,7 +54,7 @@ class Proxy:
                 elif source in self._sources:
                     self._receive(source)
             while self._held and self._held[0][0] <= monotonic():
-                _, target, data = self._held.popleft()
+                _, _, target, data = heappop(self._held)
                 self._deliver(target, data)
 
     def _accept(self) -> None:
@@ -62,7 +72,9 @@ class Proxy:
         if not data:
             self._close(source)
         if hold:
-            self._held.append((monotonic() + self._delay_seconds, target, data))
+            due = monotonic() + self._delay_seconds * self._random.lognormvariate(0, self._sigma)
+            self._last_due[target] = max(due, self._last_due.get(target, 0.0))
+            heappush(self._held, (self._last_due[target], next(self._numbers), target, data))
         else:
             self._deliver(target, data)
 
@@ -89,9 +101,10 @@ class Proxy:
     def _close(self, end: socket.socket) -> None:
         del self._sources[end]
         self._unsent.pop(end, None)
+        self._last_due.pop(end, None)
         self._closing.discard(end)
         end.close()
 
 
 if __name__ == "__main__":
-    Proxy(sys.argv[1], sys.argv[2], float(sys.argv[3])).serve()
+    Proxy(sys.argv[1], sys.argv[2], *map(float, sys.argv[3:])).serve()

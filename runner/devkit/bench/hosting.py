@@ -22,11 +22,11 @@ SYNCHRONOUS: Final = "select count(*) from pg_stat_replication where sync_state 
 
 
 @contextmanager
-def delay_proxy(bench: Bench, round_trip_seconds: float, *, port_offset: int = 1) -> Iterator[Server]:
+def delay_proxy(bench: Bench, round_trip_seconds: float, *, port_offset: int = 1, sigma: float = 0) -> Iterator[Server]:
     """Start the proxy on a socket beside the server's, and yield the server as it is reached through it."""
     proxy = replace(bench.server, port=bench.server.port + port_offset)
     path, server_path = (each.socket_dir / f".s.PGSQL.{each.port}" for each in (proxy, bench.server))
-    command = [sys.executable, str(HERE / "delay.py"), str(path), str(server_path), str(round_trip_seconds)]
+    command = [sys.executable, str(HERE / "delay.py"), str(path), str(server_path), str(round_trip_seconds), str(sigma)]
     try:
         with bench.process(command, {}):
             wait_until(partial(_accepts_connections, proxy), 30, "the start of the delay proxy")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
+from chunk_jobs import PARTS as CHUNK_PARTS
 from commits import resolve
 from fleets import CASES as FLEET_CASES
 from incidents import CASES
@@ -69,7 +70,7 @@ def main(arguments: list[str] | None = None) -> int:
         metavar="N",
         help="fleet: make round trips, commits and jobs N times as long, and divide rates by N (default: 5)",
     )
-    parser.add_argument("--rows", type=int, metavar="N", help="platform: the number of entities (default: 1,000,000)")
+    parser.add_argument("--rows", type=int, metavar="N", help="platform and chunks: the number of entities")
     parser.add_argument("--runs", type=int, help="rounds of scenarios without slices (default: 3, or 1 with --quick)")
     parser.add_argument("--slices", type=int, help="slices per system (default: 12, or 2 with --quick)")
     parser.add_argument(
@@ -98,6 +99,7 @@ def main(arguments: list[str] | None = None) -> int:
             *CASES,
             *FLEET_CASES,
             *PLATFORM_PARTS,
+            *CHUNK_PARTS,
         ],
         metavar="NAME",
         help="in a scenario with several workloads, run only this one and its baseline (repeatable)",

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from celery_tasks import celery
+from chunk_jobs import chunks
 from customers import customers
 from enqueueing import enqueue
 from fair import fair
@@ -57,6 +58,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "sweep": sweep,
     "fan-out": fan_out,
     "platform": platform,
+    "chunks": chunks,
     "mail": mail,
     "celery": celery,
     "customers": customers,
