@@ -20,11 +20,14 @@ as $$
 declare
   c_audit_rows constant int := 100000;
   c_near constant interval := interval '100 milliseconds';
+  -- A handler records its outcome, such as a provider's reply or a scanner's finding, shortly before its job ends.
+  c_last_moments constant interval := interval '5 seconds';
   v_object text := p_job_id::text;
   v_first_id bigint := mdm._first_job(p_job_id);
   v_job mdm.aa_job;
   v_due_at timestamptz;
   v_until timestamptz;
+  v_ending_at timestamptz;
   v_partial boolean := false;
 begin
   perform mdm.require_isolation();
@@ -35,6 +38,7 @@ begin
   end if;
   v_due_at := least(coalesce(v_job.due_at, v_job.available_at), clock_timestamp());
   v_until := coalesce(v_job.completed_at, 'infinity');
+  v_ending_at := least(v_until, greatest(v_job.claimed_at, v_until - c_last_moments));
   -- With only the index on the time, read just around the job's timestamps if much was logged during its life.
   if p_full_audit is not true and not mdm._has_audit_index_by_job() then
     v_partial := exists (
@@ -55,7 +59,7 @@ begin
         and a.object_id = v_object
         and (a.occurred_at between v_job.created_at and v_job.created_at + c_near
           or a.occurred_at between v_due_at and v_due_at + c_near
-          or a.occurred_at between v_until and v_until + c_near)),
+          or a.occurred_at between v_ending_at and v_until + c_near)),
     failure as (
       select least(s.saved_at, v_job.completed_at) as at, f.attempt, s.value ->> 'error' as error,
         (v_job.completed_at is not null and f.attempt = v_job.attempts and s.saved_at >= v_job.claimed_at) is true
