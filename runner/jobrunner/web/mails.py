@@ -15,7 +15,7 @@ from uuid import UUID
 from psycopg.errors import DatabaseError, OperationalError, QueryCanceled
 
 from jobrunner.db.call import explain
-from jobrunner.db.queries.emails import list_emails
+from jobrunner.db.queries.emails import list_emails, suppressed_jobs
 from jobrunner.web.logins import Login
 
 KIND: Final = "email_send"
@@ -36,11 +36,7 @@ class Mails:
     is_slow: bool = False
     timed_out: bool = False
     problem: str | None = None
-
-    @property
-    def suppressed(self) -> list[int]:
-        """The job ID of each mail that was not sent because of a suppression."""
-        return [row.job_id for row in self.rows if row.status == "suppressed"]
+    suppressed: Sequence[int] = ()  # the job ID of each mail that was not sent because of a suppression
 
 
 def of_job(login: Login, job: Any) -> Mails | None:
@@ -50,9 +46,10 @@ def of_job(login: Login, job: Any) -> Mails | None:
     return _read(login, None, JOB_ROWS, job_id=job.job_id, tenant_id=job.tenant_id)
 
 
-def of_search(login: Login, fields: Mapping[str, str]) -> Mails | None:
+def of_search(login: Login, fields: Mapping[str, str], jobs: Sequence[Any]) -> Mails | None:
     """Return the mails to the address that a search names, or None if it is no search for mail.
 
+    `jobs` are the search's results. `suppressed` covers them all, even those that are older than the listed mails.
     The links that continue a search have `mail_timed_out` after a timeout, so that each does not wait for it again.
     """
     found = ADDRESS.fullmatch(fields.get("q", "").strip())
@@ -62,17 +59,22 @@ def of_search(login: Login, fields: Mapping[str, str]) -> Mails | None:
     if fields.get("mail_timed_out"):
         return Mails(found[1], is_slow=True, timed_out=True)
     tenant = fields.get("tenant") or fields.get("tenant_id")
-    return _read(login, found[1], SEARCH_ROWS, tenant_id=UUID(tenant) if tenant else None)
+    job_ids = [job.job_id for job in jobs if job.job_kind == KIND]
+    return _read(login, found[1], SEARCH_ROWS, job_ids, tenant_id=UUID(tenant) if tenant else None)
 
 
-def _read(login: Login, address: str | None, limit: int, **which: Any) -> Mails:
+def _read(login: Login, address: str | None, limit: int, job_ids: Sequence[int] = (), **which: Any) -> Mails:
     began = monotonic()
     try:
         rows = login.ask(list_emails(address=address, limit=limit + 1, **which))
+        shown, has_more = rows[:limit], len(rows) > limit
+        suppressed = [row.job_id for row in shown if row.status == "suppressed"]
+        if has_more and (older := [job_id for job_id in job_ids if job_id < shown[-1].job_id]):
+            suppressed += login.ask(suppressed_jobs(address, older))
     except QueryCanceled:
         return Mails(address, is_slow=True, timed_out=True)
     except OperationalError:
         raise
     except DatabaseError as error:
         return Mails(address, problem=explain(error, {"42501": "ask its owner to grant select on it to mdm_owner"}))
-    return Mails(address, rows[:limit], has_more=len(rows) > limit, is_slow=monotonic() - began > REFRESH_SECONDS)
+    return Mails(address, shown, has_more, is_slow=monotonic() - began > REFRESH_SECONDS, suppressed=suppressed)

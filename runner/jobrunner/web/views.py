@@ -105,7 +105,7 @@ def jobs(login: Login, fields: Fields) -> Page:
     filter = search.filter_of(fields)
     terms = {key: fields[key] for key in (*search.SEARCH_KEYS, "in") if fields.get(key)}
     page = search.find(login, fields) if choice.candidates is None else search.Page([], None, timed_out=False)
-    found_mails = mails.of_search(login, fields) if choice.candidates is None else None
+    found_mails = mails.of_search(login, fields, page.jobs) if choice.candidates is None else None
     is_slow = page.timed_out or (found_mails is not None and found_mails.is_slow)
     bulk = {key: filter[key] for key in filter if key != "status"}
     return "jobs.html", {

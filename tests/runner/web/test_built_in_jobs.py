@@ -65,6 +65,17 @@ def test_search_for_an_address_lists_its_mails_above_the_jobs(conn, monitor, acm
     assert "Globex" not in monitor.text(f"/jobs?q={ADA}")
 
 
+def test_suppressed_job_is_marked_even_if_its_mail_is_too_old_for_the_list(conn, monitor, acme, monkeypatch):
+    monkeypatch.setattr(mails, "SEARCH_ROWS", 1)
+    suppress(conn, acme, BOB, "bounce")
+    send(conn, acme, {ADA: "250 OK", BOB: "250 OK"})
+    suppress(conn, acme, ADA, "bounce")
+    for _ in range(3):
+        send(conn, acme, {ADA: "250 OK"})
+    assert len(listed(monitor, f"/jobs?q={ADA}")) == 4
+    assert monitor.text(f"/jobs?q={ADA}").count("Suppressed: not sent to this address") == 3
+
+
 def test_search_says_why_it_finds_no_redacted_address(conn, monitor, acme):
     job_id = send(conn, acme, {ADA: f"250 OK for {ADA.lower()}"})
     make_kind(conn, "email_send", redact=["to"])
