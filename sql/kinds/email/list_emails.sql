@@ -106,8 +106,9 @@ begin
       case when v_hides_subject then c_hidden else l.subject end,
       l.status, coalesce(l.at, l.enqueued_at) as shown_at, r.texts[l.place],
       case
-        when l.job_status is not null then r.texts[r.mails + l.place]
+        -- The reason may quote any mail to this address, and not only this job's.
         when l.reason <> '' and (v_hides_address or v_hides_subject) then c_hidden
+        when l.job_status is not null then r.texts[r.mails + l.place]
         else l.reason
       end,
       '{}'::jsonb

@@ -133,6 +133,13 @@ def test_search_for_a_redacted_address_is_refused_whether_it_has_mail_or_not(con
     assert listed(monitor, "recipient", "status", job_id=job_id) == [("[redacted]", "sent")]
 
 
+def test_suppression_does_not_show_the_hidden_subject_of_another_mail(conn, monitor, tenant):
+    job_id = send(conn, tenant, {ADA: "250 OK"})
+    suppress(conn, tenant, ADA, "550 refused: Your diagnosis")
+    make_kind(conn, "email_send", redact=["subject"])
+    assert listed(monitor, "suppression", job_id=job_id) == [("[redacted]",)]
+
+
 def test_mail_outlasts_its_job_without_the_error(conn, monitor, tenant):
     job_id = send(conn, tenant, {ADA: f"550 {BODY}"})
     suppress(conn, tenant, ADA, "bounce")
