@@ -80,7 +80,8 @@ def in_bulk(
     """Show the jobs that match, ask, then act on them; with --yes act at once. `none` is printed if none matches."""
     warn_of_unknown_kind(session, filter.get("job_kind"))
     call = partial(act, filter, limit=limit)
-    planned = session.run(call(dry_run=True)) if verb in CASCADING or not yes else []
+    may_warn = verb == "replay" or (verb in ABANDONING and filter.get("job_kind") in (None, "bulk_import"))
+    planned = session.run(call(dry_run=True)) if may_warn or not yes else []
     changed = [job_id for job_id, outcome in planned if outcome.startswith("would_")]
     if not yes:
         _show_outcomes(planned, limit, none, as_json=as_json)
