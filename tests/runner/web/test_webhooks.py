@@ -168,6 +168,13 @@ def test_command_lists_deliveries(guarded, conn, endpoint):
     assert err == ""
 
 
+def test_command_lists_the_deliveries_of_an_endpoint_that_is_paused_for_ever(guarded, conn, endpoint):
+    conn.execute("update mdm.aa_webhook_delivery set status = 'pending', completed_at = null")
+    conn.execute("update mdm.aa_webhook_endpoint set paused_until = 'infinity'")
+    _, out, _ = run(guarded.dsn(), "webhooks", "deliveries", endpoint, "--json")
+    assert [each["next_attempt_at"] for each in json.loads(out)] == [None] * 3
+
+
 def test_replay_says_why_it_did_nothing(guarded, conn, endpoint):
     def replay(*arguments):
         return run(guarded.dsn(), "webhooks", "replay", endpoint, "--yes", *arguments)[1]
@@ -194,7 +201,7 @@ def test_command_resends_a_range_of_several_batches(guarded, conn, endpoint):
     assert set(states(conn)) == {"pending"}
     conn.execute("update mdm.aa_webhook_endpoint set enabled = false")
     said = resend("--since=3 days", "--yes")[1]
-    for part in ("no delivered or dead events", "may be missing", "The endpoint is disabled"):
+    for part in ("no events from that period", "may be missing", "The endpoint is disabled"):
         assert part in said
     result = json.loads(resend("--since=1h", "--yes", "--json")[1])
     assert result == {"resent": 0, "endpoint_enabled": False, "retention_cutoff": None}

@@ -61,7 +61,7 @@ def deliveries(
         "list_webhook_deliveries",
         list,
         "event_id, event_type, object_type, object_id, status, attempts, response_status, last_error, created_at, "
-        "next_attempt_at, completed_at",
+        "case when isfinite(next_attempt_at) then next_attempt_at end as next_attempt_at, completed_at",
         endpoint_id=endpoint_id,
         event_id=event_id,
         limit=limit,
@@ -162,7 +162,7 @@ def describe_resending(resent: Resent, event_id: int | None) -> str:
     if not resent.deliveries and event_id is not None:
         said.append(f"Event {event_id} is already waiting to be sent.")
     elif not resent.deliveries:
-        said.append("The endpoint has no delivered or dead events from that period.")
+        said.append("The endpoint has no events from that period, or they are all still waiting.")
     if resent.retention_cutoff:
         cutoff = resent.retention_cutoff.astimezone().isoformat(" ", "seconds")
         said.append(f"Events from before {cutoff} may be missing, because their retention has ended.")
