@@ -13,6 +13,8 @@ from sessions import background, result, wait_until_blocked
 
 KEYS = [f"k{number}" for number in range(1, 10)]
 EDIT = """update mdm.ddm_entity set attributes = attributes || '{"note": "edited"}' where entity_key = %s"""
+LOCK = "select from mdm.ddm_entity where entity_key = %s for update"
+DELETE = "delete from mdm.ddm_entity where entity_key = %s"
 
 
 @pytest.fixture
@@ -101,6 +103,27 @@ def test_import_waits_neither_for_an_unchanged_entity_nor_for_a_foreign_key(conn
     other.execute(EDIT, ("k1",))
     other.execute("select from mdm.ddm_entity where entity_key = 'k2' for key share")
     assert chunk(worker, start(worker)) == (2, 0, True)
+
+
+@pytest.mark.parametrize("lock", [LOCK, DELETE], ids=["lock", "delete"])
+def test_import_gives_way_to_a_lock_on_an_unchanged_entity(conn, other, no_wait, tenant, thing, lock):
+    upload(conn, tenant, thing, [("k1", {"name": "new"}), ("k2", {"name": "old"}), ("k3", {"name": "new"})])
+    claimed = start(no_wait)
+    other.execute(lock, ("k2",))
+    assert [chunk(no_wait, claimed)[0] for _ in range(3)] == [0, 1, 0]
+    other.commit()
+    assert [chunk(no_wait, claimed)[0] for _ in range(2)] == [1, 1]
+
+
+def test_unchanged_entity_that_is_deleted_while_its_row_waits_is_stored_anew(conn, worker, other, tenant, thing):
+    import_id = upload(conn, tenant, thing, [("k1", {"name": "old"})])
+    claimed = start(worker)
+    other.execute(DELETE, ("k1",))
+    running = background(run_chunks, worker, claimed)
+    wait_until_blocked(conn, worker, running)
+    other.commit()
+    result(running)
+    assert counts(conn, import_id) == (1, 0, 0, 0)
 
 
 def test_chunk_that_ends_before_a_locked_entity_leaves_no_reference_dangling(conn, worker, other, tenant, thing):

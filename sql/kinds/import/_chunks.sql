@@ -100,7 +100,7 @@ as $$
 $$;
 
 -- Stores the new and changed entities of a chunk unless p_dry_run, and marks and counts its rows.
--- If another transaction keeps an entity that the chunk changes, it stores nothing, and returns the first such row.
+-- If another transaction keeps one of the chunk's entities, it stores nothing, and returns the first such row.
 -- Writes ddm_entity (new entities in key order, against deadlocks), aa_import_row and aa_import_state.
 create or replace function mdm._store_chunk(
   p_import mdm.aa_import,
@@ -129,7 +129,9 @@ begin
   held as materialized (
     select min(w.row_no) as row_no
     from unnest(mdm._lock_entities_briefly(p_import.tenant_id, p_import.entity_type_id,
-      array(select c.entity_key from wanted c where c.outcome = 'changed' and not p_dry_run))) k (key)
+      array(select c.entity_key from wanted c where c.outcome = 'changed' and not p_dry_run),
+      array(select c.entity_key from wanted c where c.outcome in ('unchanged', 'superseded') and not p_dry_run)
+    )) k (key)
     join wanted w on w.entity_key = k.key
   ),
   planned as not materialized (

@@ -1,13 +1,19 @@
--- An import gives way to the platform's writers, which lock entities in any order. A chunk locks the entities that it
--- changes before it writes any. If another transaction keeps one of them, the chunk stores nothing, and its commit
--- frees the others. The next chunk ends before that row, and the row then waits alone.
+-- An import gives way to the platform's writers, which lock entities in any order. A chunk locks its stored entities
+-- before it writes any. If another transaction keeps one of them, the chunk stores nothing, and its commit frees the
+-- others. The next chunk ends before that row, and the row then waits alone.
 
 -- Locks the entities with these keys, and returns the keys of those that other transactions still hold after a short
--- wait. Deleted entities are omitted.
+-- wait, or have deleted.
+-- An unchanged entity only gets the lock that the foreign key of aa_import_row would wait for. A delete or a
+-- "for update" stands in its way, but an update does not.
 -- Most locks end within the wait, as those of a reindex's chunk do. While it holds other entities, this function polls,
 -- because waiting in a lock's queue could be a deadlock, and PostgreSQL might abort the writer. For a single entity it
 -- does queue, or it might never get one that is written all the time.
-create or replace function mdm._lock_entities_briefly(p_tenant_id uuid, p_type_id uuid, p_keys text[])
+create or replace function mdm._lock_entities_briefly(
+  p_tenant_id uuid,
+  p_type_id uuid,
+  p_changed_keys text[],
+  p_unchanged_keys text[])
 returns text[]
 language plpgsql
 set enable_seqscan = off
@@ -18,14 +24,16 @@ set lock_timeout = '300ms'
 as $$
 declare
   c_poll_seconds constant float8 := 0.01;
+  c_keys constant text[] := p_changed_keys || p_unchanged_keys;
   v_deadline timestamptz;
-  v_held text[] := p_keys;
+  v_changed text[] := p_changed_keys;
+  v_unchanged text[] := p_unchanged_keys;
 begin
   loop
     -- The lookups are written as in mdm._find_entities, to get the same index.
-    v_held := array(
+    v_changed := array(
       select k.key
-      from unnest(v_held) k (key)
+      from unnest(v_changed) k (key)
       left join lateral (
         select e.id
         from mdm.ddm_entity e
@@ -35,12 +43,23 @@ begin
         order by e.entity_key
         for no key update skip locked) l on true
       where l.id is null);
-    v_held := array(select e.entity_key from mdm._find_entities(p_tenant_id, p_type_id, v_held) e);
+    v_unchanged := array(
+      select k.key
+      from unnest(v_unchanged) k (key)
+      left join lateral (
+        select e.id
+        from mdm.ddm_entity e
+        where e.tenant_id = p_tenant_id
+          and e.entity_type_id = p_type_id
+          and e.entity_key between k.key and k.key
+        order by e.entity_key
+        for key share skip locked) l on true
+      where l.id is null);
     v_deadline := coalesce(v_deadline, clock_timestamp() + current_setting('lock_timeout')::interval);
-    if v_held = '{}' or clock_timestamp() >= v_deadline then
-      return v_held;
+    if v_changed || v_unchanged = '{}' or clock_timestamp() >= v_deadline then
+      return v_changed || v_unchanged;
     end if;
-    exit when cardinality(p_keys) = 1;
+    exit when cardinality(c_keys) = 1;
     perform pg_sleep(c_poll_seconds);
   end loop;
 
@@ -49,14 +68,16 @@ begin
     from mdm.ddm_entity e
     where e.tenant_id = p_tenant_id
       and e.entity_type_id = p_type_id
-      and e.entity_key between p_keys[1] and p_keys[1]
+      and e.entity_key between c_keys[1] and c_keys[1]
     order by e.entity_key
     for no key update;
-    v_held := '{}';
+    if found then
+      return array[]::text[];
+    end if;
   exception
     when lock_not_available or deadlock_detected then
       null;
   end;
-  return v_held;
+  return c_keys;
 end
 $$;

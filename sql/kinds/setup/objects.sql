@@ -105,7 +105,7 @@ set mdm.objects_of_kinds = '
   routine _link_rows 1 aa_import;
   routine _list_entities 2 uuid uuid;
   routine _lock_due_deliveries 5 int8 int4 int4 _uuid _timestamptz;
-  routine _lock_entities_briefly 3 uuid uuid _text;
+  routine _lock_entities_briefly 4 uuid uuid _text _text;
   routine _lock_import 2 int8 int8;
   routine _lock_import_type 1 aa_import;
   routine _lock_other_tenants_events 3 _uuid int8 int8;
