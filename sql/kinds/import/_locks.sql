@@ -20,10 +20,12 @@ set enable_seqscan = off
 set enable_sort = off
 set enable_nestloop = on
 set jit = off
-set lock_timeout = '300ms'
+-- For the single entity: long enough to outlast the writers ahead of it, and below the usual deadlock_timeout.
+set lock_timeout = '900ms'
 as $$
 declare
   c_poll_seconds constant float8 := 0.01;
+  c_max_polling constant interval := interval '0.3 seconds';
   c_keys constant text[] := p_changed_keys || p_unchanged_keys;
   v_deadline timestamptz;
   v_changed text[] := p_changed_keys;
@@ -55,7 +57,7 @@ begin
         order by e.entity_key
         for key share skip locked) l on true
       where l.id is null);
-    v_deadline := coalesce(v_deadline, clock_timestamp() + current_setting('lock_timeout')::interval);
+    v_deadline := coalesce(v_deadline, clock_timestamp() + c_max_polling);
     if v_changed || v_unchanged = '{}' or clock_timestamp() >= v_deadline then
       return v_changed || v_unchanged;
     end if;

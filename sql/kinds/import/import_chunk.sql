@@ -118,7 +118,7 @@ comment on function mdm.import_chunk(bigint, bigint, int, text) is
   'Converts, validates and stores the next p_limit (1 to 10,000) rows of a claimed bulk_import, and later rows that '
   'they refer to. The first call only matches keys across the whole upload, or releases the job if an earlier import '
   'must finish first. When is_last is true, finish the job in the same transaction. With p_limit 1, p_reject rejects '
-  'the next row for that reason. A call waits about 0.3 seconds for entities that other transactions hold, and then '
+  'the next row for that reason. A call waits under a second for entities that other transactions hold, and then '
   'stores nothing and sets locked_row in the job''s progress: commit, and call again. The next calls stop before that '
   'row until its entity is free. While the kind is paused, it only calls yield_job: commit, and stop when '
   'lease_state is no longer running. Errors: MJ001 lease lost, MJ005 unknown import, invalid limit, or a value of an '

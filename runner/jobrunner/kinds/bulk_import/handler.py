@@ -20,8 +20,8 @@ from jobrunner.kinds.errors import message_of, no_retry_for_bad_input
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5
 FIRST_ROWS: Final = 125  # few, because the cost of a row is not known yet, and a job cannot give way within a chunk
-# Each chunk waits a moment for a locked entity. After this many in vain, the worker takes another job.
-MAX_WAITS: Final = 6
+# Each chunk waits a moment for a locked entity. After this many that store nothing, the worker takes another job.
+MAX_WAITS: Final = 3
 SNOOZE_SECONDS: Final = 5.0
 # Classes of SQLSTATE that say nothing about a row: connection, transaction, login, rights and names, resources, locks,
 # an operator's intervention, the system, other servers, a lost lease. Whatever else the database or a trigger of the
