@@ -21,6 +21,13 @@ class Endpoint:
     posts: int = 0
 
 
+async def read_post(reader: asyncio.StreamReader) -> None:
+    """Read one request, and discard it."""
+    head = await reader.readuntil(b"\r\n\r\n")
+    found = LENGTH.search(head)
+    await reader.readexactly(int(found[1]) if found else 0)
+
+
 @contextmanager
 def endpoint() -> Iterator[Endpoint]:
     """Answer on 127.0.0.1 until the end."""
@@ -29,9 +36,7 @@ def endpoint() -> Iterator[Endpoint]:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while True:
-                head = await reader.readuntil(b"\r\n\r\n")
-                found = LENGTH.search(head)
-                await reader.readexactly(int(found[1]) if found else 0)
+                await read_post(reader)
                 made.posts += 1
                 writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
         except (asyncio.IncompleteReadError, ConnectionError):

@@ -26,6 +26,7 @@ from snapshots import held_snapshot, mixed
 from streams import late_commits, steady
 from sweeps import sweep
 from trickles import trickle
+from webhook_bursts import webhooks
 from workflows import workflows
 from workloads import waiting, workloads
 from writes import computing, distant, network, write
@@ -60,6 +61,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "platform": platform,
     "chunks": chunks,
     "mail": mail,
+    "webhooks": webhooks,
     "celery": celery,
     "customers": customers,
 }

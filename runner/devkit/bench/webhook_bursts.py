@@ -1,0 +1,163 @@
+"""The scenario webhooks: a burst of events for many HTTPS endpoints, beside aiohttp without a queue."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import resource
+import ssl
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from time import monotonic, process_time
+from typing import Final, NamedTuple
+
+import aiohttp
+from kit import HERE, Bench
+from machine import precise_seconds
+from paces import connect
+from platform_jobs import ALLOW_LOOPBACK, SECRET
+from tables import Connection, number_of, wait_until
+
+from jobrunner.kinds.outbox.webhook import signed
+
+TENANTS: Final = 200
+ENDPOINTS: Final = 300
+ANSWER_SECONDS: Final = 0.2
+MAX_FILES: Final = 1024  # the usual limit of a service
+LIMIT: Final = "bare aiohttp"
+
+
+class Burst(NamedTuple):
+    """What one system needed."""
+
+    rate: float  # posts a second
+    connections: float  # for each post
+    cpu_ms: float  # for each post
+
+
+@dataclass(frozen=True, slots=True)
+class Consumers:
+    """The process of the endpoints."""
+
+    process: subprocess.Popen[str]
+    urls: Sequence[str]
+
+    def count(self, what: str) -> int:
+        """Return the number of "posts" or "connections" so far."""
+        assert self.process.stdout
+        print(file=self.process.stdin, flush=True)
+        return int(json.loads(self.process.stdout.readline())[what])
+
+
+def webhooks(bench: Bench) -> None:
+    """Post the same burst with a runner, with those of --against, and with aiohttp alone."""
+    events_per_tenant = 2 if bench.quick else 20
+    certificate, key = _make_certificate(bench.server.base)
+    bench.version("aiohttp", aiohttp.__version__)
+
+    def run(post: Callable[[Consumers, Path, int], Burst]) -> Burst:
+        with _consumers(certificate, key) as consumers:
+            return post(consumers, certificate, events_per_tenant)
+
+    systems = {commit: partial(run, partial(_dispatch, bench, commit)) for commit in ("", *bench.options.against)}
+    results = bench.alternate({**systems, LIMIT: partial(run, _post_bare)})
+    for commit in systems:
+        name = f"{commit}: " if commit else ""
+        for field, measure, unit in (
+            ("rate", f"{ENDPOINTS * events_per_tenant:,} posts to {ENDPOINTS} HTTPS endpoints", "posts/s"),
+            ("connections", "new connections", "per post"),
+            ("cpu_ms", "the runner's CPU", "ms/post"),
+        ):
+            ours, limit = ([getattr(burst, field) for burst in results[system]] for system in (commit, LIMIT))
+            bench.report("webhooks", name + measure, ours, unit, limit, LIMIT)
+
+
+def _dispatch(bench: Bench, commit: str, consumers: Consumers, certificate: Path, events_per_tenant: int) -> Burst:
+    """Write the events in one statement, while a runner with the default settings waits for them."""
+    posts = ENDPOINTS * events_per_tenant
+    environ = {**ALLOW_LOOPBACK, "JOBRUNNER_WEBHOOK_CA_FILE": str(certificate)}
+    with (
+        bench.database(commit) as dsn,
+        connect(dsn) as conn,
+        bench.runner(dsn, kinds="outbox_dispatch", environ=environ, commit=commit) as runner,
+    ):
+        resource.prlimit(runner.pid, resource.RLIMIT_NOFILE, (MAX_FILES, MAX_FILES))
+        _add_endpoints(conn, consumers.urls)
+        conn.execute("select mdm.enqueue_job('outbox_dispatch')")  # the first job loads the authorities
+        wait_until(lambda: number_of(conn, "select count(*) from mdm.aa_job where status = 'done'") > 0, 60, "a job")
+        conn.execute(
+            """insert into mdm.aa_outbox_event (tenant_id, event_type, object_type, object_id, payload)
+               select t.id, 'entity.updated', 'entity', n::text, jsonb_build_object('n', n)
+               from generate_series(1, %s) n, mdm.aa_tenant t
+               order by n""",
+            (events_per_tenant,),
+        )
+        began, cpu_before = monotonic(), precise_seconds(runner.pid)
+        wait_until(lambda: consumers.count("posts") >= posts, 300, "the last post", poll_seconds=0.05)
+        seconds, cpu_seconds = monotonic() - began, precise_seconds(runner.pid) - cpu_before
+        delivered = "select count(*) from mdm.aa_webhook_delivery where status = 'delivered' and attempts = 1"
+        wait_until(lambda: number_of(conn, delivered) == posts, 30, "the delivery of every post at its first attempt")
+    return _burst(consumers, posts, seconds, cpu_seconds)
+
+
+def _post_bare(consumers: Consumers, certificate: Path, events_per_tenant: int) -> Burst:
+    """Sign and post as much, with one kept connection for each endpoint."""
+    tls = ssl.create_default_context()
+    tls.load_verify_locations(certificate)
+    body = json.dumps({"data": "x" * 200}).encode()
+
+    async def post_to(session: aiohttp.ClientSession, url: str) -> None:
+        for number in range(events_per_tenant):
+            async with session.post(url, data=body, headers=signed(f"evt_{number}", 0, body, SECRET)) as response:
+                response.raise_for_status()
+
+    async def post_all() -> None:
+        async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=tls, limit=0)) as session:
+            await asyncio.gather(*(post_to(session, url) for url in consumers.urls))
+
+    began, cpu_before = monotonic(), process_time()
+    asyncio.run(post_all())
+    return _burst(consumers, ENDPOINTS * events_per_tenant, monotonic() - began, process_time() - cpu_before)
+
+
+def _burst(consumers: Consumers, posts: int, seconds: float, cpu_seconds: float) -> Burst:
+    if consumers.count("posts") != posts:
+        raise SystemExit(f"bench: the endpoints got {consumers.count('posts')} posts instead of {posts}")
+    return Burst(posts / seconds, consumers.count("connections") / posts, 1000 * cpu_seconds / posts)
+
+
+def _add_endpoints(conn: Connection, urls: Sequence[str]) -> None:
+    add_tenants = "insert into mdm.aa_tenant (id) select gen_random_uuid() from generate_series(1, %s) returning id"
+    tenants = [tenant for (tenant,) in conn.execute(add_tenants, (TENANTS,))]
+    conn.cursor().executemany(
+        "insert into mdm.aa_webhook_endpoint (tenant_id, url, secret) values (%s, %s, %s)",
+        [(tenants[number % TENANTS], url, SECRET) for number, url in enumerate(urls)],
+    )
+
+
+@contextmanager
+def _consumers(certificate: Path, key: Path) -> Iterator[Consumers]:
+    arguments = (HERE / "https_endpoints.py", certificate, key, str(ENDPOINTS), str(ANSWER_SECONDS))
+    with subprocess.Popen(
+        [sys.executable, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as made:
+        assert made.stdout
+        try:
+            yield Consumers(made, [f"https://127.0.0.1:{port}/hook" for port in json.loads(made.stdout.readline())])
+        finally:
+            made.kill()
+
+
+def _make_certificate(folder: Path) -> tuple[Path, Path]:
+    certificate, key = folder / "webhooks.pem", folder / "webhooks.key"
+    subprocess.run(
+        ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", key, "-out", certificate,
+         "-subj", "/CN=127.0.0.1", "-addext", "subjectAltName=IP:127.0.0.1"],
+        check=True, capture_output=True,
+    )  # fmt: skip
+    return certificate, key
