@@ -19,7 +19,7 @@ from jobrunner.kinds.outbox.guard import Guard
 
 MAX_RESPONSE_BYTES: Final = 128 << 10
 # aiohttp has no limit on idle connections, and a process often has only 1,024 file descriptors.
-MAX_KEPT_CONNECTIONS: Final = 256
+MAX_IDLE_CONNECTIONS: Final = 256
 MAX_RECORDED_BYTES: Final = 16_384
 # The final status line, after any 1xx responses.
 STATUS_LINE: Final = re.compile(rb"\s*+(?>(?:HTTP/1\.\d 1.*?\n\r?\n)*)HTTP/1\.\d ([2-5]\d\d)\s", re.DOTALL)
@@ -67,7 +67,8 @@ class Connector(TCPConnector):
         super().__init__(resolver=guard, socket_factory=self._open_socket, ssl=tls, limit=0, use_dns_cache=False)
         self._factory: Any = partial(_RecordingProtocol, loop=self._loop)
         self._guard = guard
-        self._reusable = WeakSet[Any]()
+        self._used = WeakSet[ResponseHandler]()
+        self._idle: dict[ResponseHandler, None] = {}  # in the order of their release
 
     async def connect(self, *args: Any, **kwargs: Any) -> Connection:
         """Return a connection that records its response in the current Exchange."""
@@ -75,11 +76,13 @@ class Connector(TCPConnector):
         protocol = connection.protocol
         exchange = current_exchange.get()
         exchange.protocol = protocol
-        exchange.is_reused = protocol in self._reusable
-        if not exchange.is_reused:
-            self._admit(protocol)
+        exchange.is_reused = protocol in self._used
         if isinstance(protocol, _RecordingProtocol):
             protocol.received = exchange.received
+        if protocol is not None:
+            self._used.add(protocol)
+            self._idle.pop(protocol, None)
+            connection.add_callback(partial(self._keep, protocol))
         return connection
 
     async def _connect_clean(self, *args: Any, **kwargs: Any) -> Connection:
@@ -87,17 +90,21 @@ class Connector(TCPConnector):
         while True:
             connection = await super().connect(*args, **kwargs)
             protocol = connection.protocol
-            if protocol is None or protocol not in self._reusable or not protocol.should_close:
+            if protocol is None or protocol not in self._used or not protocol.should_close:
                 return connection
             connection.close()
 
-    def _admit(self, protocol: Any) -> None:
-        """Let a new connection stay open after its response, if there is room."""
-        self._reusable -= [one for one in self._reusable if not one.is_connected()]
-        if len(self._reusable) < MAX_KEPT_CONNECTIONS:
-            self._reusable.add(protocol)
-        else:
-            protocol.force_close()
+    def _keep(self, protocol: ResponseHandler) -> None:
+        """Count a released connection as idle. If there are too many, close the one that has been idle longest."""
+        if protocol.should_close:
+            return
+        self._idle[protocol] = None
+        if len(self._idle) > MAX_IDLE_CONNECTIONS:
+            self._idle = {one: None for one in self._idle if one.is_connected()}
+        if len(self._idle) > MAX_IDLE_CONNECTIONS:
+            oldest = next(iter(self._idle))
+            del self._idle[oldest]
+            oldest.abort()  # close() would hold the descriptor until the endpoint confirms the end of TLS
 
     def _open_socket(self, info: AddrInfoType) -> socket.socket:
         """Check the address here too, because aiohttp skips the resolver for a URL with an IP address."""
