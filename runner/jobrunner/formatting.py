@@ -97,8 +97,10 @@ def with_children(verb: str, children: int) -> str:
     return f" and {'cancel ' if verb == 'discard' else ''}{children:,} {'child' if children == 1 else 'children'}"
 
 
-def pause_effect(*, stops_jobs: bool) -> str:
+def pause_effect(kind: str, *, stops_jobs: bool) -> str:
     """Say what a pause does to the running jobs of its kind."""
-    if stops_jobs:
-        return "Running jobs stop after their current chunk, and resume when the pause ends."
-    return "Running jobs continue."
+    if not stops_jobs:
+        return "Running jobs continue."
+    if kind == "outbox_dispatch":
+        return "Running jobs stop after the webhooks that they have claimed. The rest follow when the pause ends."
+    return "Running jobs stop after their current chunk, and resume when the pause ends."

@@ -28,8 +28,8 @@ def dispatch_job(conn):
 def record(conn, job, taken):
     results = [{"event_id": one["event_id"], "endpoint_id": str(one["endpoint_id"]), "status": 204} for one in taken]
     with measuring(conn) as work:
-        recorded = value(conn, "select mdm.record_deliveries(%s, %s, %s)", job["id"], job["lease_no"], Jsonb(results))
-    assert recorded == len(taken)
+        recorded = value(conn, "select mdm.record_webhooks(%s, %s, %s)", job["id"], job["lease_no"], Jsonb(results))
+    assert recorded["recorded"] == len(taken)
     return work
 
 
@@ -134,3 +134,26 @@ def test_claim_costs_the_same_in_any_backlog_that_nobody_subscribes_to(make_data
     conn.execute("update mdm.aa_outbox_event set planned_at = now() where planned_at is null and id <= 20000")
     value(conn, "select mdm.wake_outbox()")  # the first scan to pass a dead index entry marks it
     assert_flat(small=small, early=early, late=claim())
+
+
+def test_claim_costs_the_same_beside_any_backlog_of_an_endpoint_that_is_being_deleted(make_database, statistics):
+    connect = make_database()
+    conn, deleter = connect(), connect()
+    with loading(conn, statistics, *TABLES):
+        make_endpoint(conn, OURS)
+        doomed = make_endpoint(conn, OTHER)
+    works = []
+    for backlog in (1000, 9000):
+        with loading(conn, statistics, *TABLES):
+            make_events(conn, OTHER, backlog)
+        job = dispatch_job(conn)
+        for _ in range(backlog // 1000):
+            take(conn, job, limit=1, per_endpoint=1000)
+        finish(conn, job)
+        make_events(conn, OURS, 5)
+        with deleter.transaction(force_rollback=True):
+            deleter.execute("delete from mdm.aa_webhook_endpoint where id = %s", (doomed,))
+            job = dispatch_job(conn)
+            works.append(single_steps(conn, job)[0])
+        finish(conn, job)
+    assert_flat(small=works[0], large=works[1])

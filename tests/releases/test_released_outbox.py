@@ -4,25 +4,48 @@ from contextlib import closing
 
 import pytest
 
-from devkit.demo.hooks import hooks
+from devkit.demo.hooks import answer, hooks
+from factories.jobs import call, value
 from factories.outbox import make_endpoint, make_event, make_events, undispatched
 from releases.versions import RELEASED
 from runnerkit import Command, eventually
 
-
 # The handler has had three forms, and the last is that of all later releases.
-@pytest.mark.parametrize("commit", [*(pytest.param(c, marks=pytest.mark.release) for c in RELEASED[1:4]), RELEASED[-1]])
+HANDLER_FORMS = [*(pytest.param(commit, marks=pytest.mark.release) for commit in RELEASED[1:4]), RELEASED[-1]]
+
+
+def start(dsn, conn, version):
+    # Maintenance would enqueue a job for overdue events.
+    conn.execute("update mdm.aa_job_kind set cleanup_function = null where job_kind = 'outbox_dispatch'")
+    program = version.bin / "jobrunner"
+    return Command(dsn, "--kinds", "outbox_dispatch", program=program, JOBRUNNER_WEBHOOK_ALLOW="127.0.0.0/8")
+
+
+@pytest.mark.parametrize("commit", HANDLER_FORMS)
 def test_released_runner_gets_through_events_that_nobody_subscribes_to(dsn, conn, tenant, released, commit):
     with hooks() as consumer:
         make_endpoint(conn, tenant, consumer.url(), "wanted")
         make_events(conn, tenant, 13_000)
         event_id = make_event(conn, tenant, "wanted")
         conn.execute("delete from mdm.aa_job where id > (select min(id) from mdm.aa_job)")
-        # Maintenance would enqueue a job for overdue events.
-        conn.execute("update mdm.aa_job_kind set cleanup_function = null where job_kind = 'outbox_dispatch'")
-        program = released(commit).bin / "jobrunner"
-        with closing(
-            Command(dsn, "--kinds", "outbox_dispatch", program=program, JOBRUNNER_WEBHOOK_ALLOW="127.0.0.0/8")
-        ):
+        with closing(start(dsn, conn, released(commit))):
             eventually(lambda: undispatched(conn) == 0)
         assert [one.event_id for one in consumer.received] == [event_id]
+
+
+@pytest.mark.parametrize("commit", HANDLER_FORMS)
+def test_released_runner_stops_at_a_pause_and_sends_the_rest_afterwards(dsn, conn, tenant, released, commit):
+    with hooks() as consumer:
+        consumer.answers["/ok"] = lambda request: (consumer.over.wait(60), answer(204)(request))[-1]
+        make_endpoint(conn, tenant, consumer.url())
+        make_events(conn, tenant, 150)
+        with closing(start(dsn, conn, released(commit))):
+            eventually(lambda: consumer.received)
+            call(conn, "pause_kind", job_kind="outbox_dispatch")
+            consumer.over.set()
+            eventually(lambda: value(conn, "select count(*) from mdm.aa_job where status = 'done'") == 1)
+            assert len(consumer.received) <= 128
+            call(conn, "resume_kind", job_kind="outbox_dispatch")
+            eventually(lambda: undispatched(conn) == 0)
+        assert len(consumer.ids()) == len(set(consumer.ids())) == 150
+    assert value(conn, "select max(attempts) from mdm.aa_job") == 1

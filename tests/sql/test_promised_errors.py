@@ -280,6 +280,7 @@ CASES = {
     "lock_index_builds": {"MJ007": (AS_STRANGER, "")},
     "claim_deliveries": leased(),
     "claim_webhooks": leased(),
+    "record_webhooks": leased(", '[]'"),
     "record_deliveries": leased(", '[]'"),
     "enqueue_next_dispatch": leased(),
     "compact_outbox": {"MJ005": "0"},

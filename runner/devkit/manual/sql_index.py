@@ -90,8 +90,8 @@ KINDS: Final = {
     "Webhooks": (
         "list_webhook_endpoints list_webhook_deliveries enable_webhook_endpoint replay_deliveries "
         "resend_deliveries visible_url "
-        "enqueue_outbox_dispatch check_webhook_endpoint claim_webhooks claim_deliveries record_deliveries "
-        "enqueue_next_dispatch settle_outbox give_up_deliveries compact_outbox wake_outbox"
+        "enqueue_outbox_dispatch check_webhook_endpoint claim_webhooks claim_deliveries record_webhooks "
+        "record_deliveries enqueue_next_dispatch settle_outbox give_up_deliveries compact_outbox wake_outbox"
     ),
     "Imports": (
         "create_import configure_import preview_import check_import submit_import list_imports import_progress "

@@ -123,8 +123,9 @@ def describe(login: Login, verb: str, fields: Mapping[str, str]) -> Action:
     action = ACTIONS[verb]
     if verb != "pause":
         return action
-    stops_jobs = login.ask(operator.pause_stops_jobs(fields.get("job_kind", "")))
-    return replace(action, effect=f"{action.effect} {pause_effect(stops_jobs=stops_jobs)}")
+    kind = fields.get("job_kind", "")
+    stops_jobs = login.ask(operator.pause_stops_jobs(kind))
+    return replace(action, effect=f"{action.effect} {pause_effect(kind, stops_jobs=stops_jobs)}")
 
 
 def not_allowed(login: Login) -> str:

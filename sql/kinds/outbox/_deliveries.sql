@@ -95,3 +95,49 @@ begin
       offset 0);
 end
 $$;
+
+-- Raises MJ005 unless the results of posts are an array.
+create or replace function mdm._check_results(p_results jsonb)
+returns void
+language plpgsql
+as $$
+begin
+  if jsonb_typeof(p_results) is distinct from 'array' then
+    perform mdm._refuse('MJ005', 'p_results must be a JSON array', null,
+      'Pass [{"event_id": 1, "endpoint_id": "...", "status": 200, "error": null}]; '
+      'status null = no answer, error null = delivered.');
+  end if;
+end
+$$;
+
+-- Applies the results of posts to their deliveries, endpoints and events. Returns the number of posts.
+create or replace function mdm._record_results(p_job_id bigint, p_lease_no bigint, p_results jsonb)
+returns int
+language plpgsql
+as $$
+declare
+  v_events bigint[];
+  v_endpoints uuid[];
+  v_count int;
+  v_endpoint_results jsonb;
+begin
+  v_endpoint_results := mdm._without_repeated_failures(p_results);
+  select count(*), array_agg(distinct s.event_id), array_agg(distinct s.endpoint_id)
+  into v_count, v_events, v_endpoints
+  from mdm._store_deliveries(p_job_id, p_lease_no, p_results) s;
+
+  -- Release the deliveries that were not posted.
+  update mdm.aa_webhook_delivery d
+  set job_id = null,
+    lease_no = null
+  from jsonb_to_recordset(p_results) as r (event_id bigint, endpoint_id uuid, status int, error text)
+  where r.status is null
+    and r.error is null
+    and (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
+    and (d.job_id, d.lease_no) is not distinct from (p_job_id, p_lease_no);
+
+  perform mdm._update_endpoints(v_endpoints, v_endpoint_results);
+  perform mdm._mark_events_dispatched(v_events);
+  return v_count;
+end
+$$;

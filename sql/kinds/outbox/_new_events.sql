@@ -66,10 +66,13 @@ $$;
 -- it. Returns how many events it has planned, and the subscribers that the login may see.
 -- A tenant may have hundreds of endpoints, so the events take turns by tenant until the batch has about 10,000
 -- deliveries.
-create or replace function mdm._insert_deliveries(
+-- If a subscriber is being deleted, this plans nothing, and returns the tenants of such subscribers. Their events must
+-- wait: the foreign key would block a delivery to that endpoint, and without one it would miss them after a rollback.
+create or replace function mdm._try_insert_deliveries(
   p_event_ids bigint[],
   out o_events int,
-  out o_endpoint_ids uuid[])
+  out o_endpoint_ids uuid[],
+  out o_locked_tenant_ids uuid[])
 returns record
 language plpgsql
 as $$
@@ -94,6 +97,9 @@ begin
       where o.id = any (p_event_ids)
       group by o.tenant_id, o.event_type) t
   ),
+  locked as materialized (
+    select mdm._try_lock_endpoints(array(select distinct unnest(t.endpoint_ids) from topics t)) as endpoint_ids
+  ),
   events as materialized (
     select s.id, s.tenant_id, s.endpoint_ids
     from (
@@ -104,6 +110,7 @@ begin
         from topics t
         cross join unnest(t.event_ids) e (id)) r) s
     where s.deliveries_before < c_most_deliveries
+      and (select l.endpoint_ids = '{}' from locked l)
     order by s.id
   ),
   inserted as (
@@ -126,14 +133,16 @@ begin
       select distinct w.id
       from topics t
       cross join unnest(t.endpoint_ids) w (id)
-      where c_tenant_ids is null or t.tenant_id = any (c_tenant_ids))
-  into o_events, o_endpoint_ids
+      where c_tenant_ids is null or t.tenant_id = any (c_tenant_ids)),
+    array(select distinct t.tenant_id from topics t where t.endpoint_ids && (select l.endpoint_ids from locked l))
+  into o_events, o_endpoint_ids, o_locked_tenant_ids
   from planned;
 end
 $$;
 
 -- Creates the deliveries of the next 1,000 new events from p_from, and of some other tenants' events behind them.
--- Returns whether more may be left, where to continue, and the endpoints concerned.
+-- Returns whether more may be left, where to continue, and the endpoints concerned. Passes over the events of a tenant
+-- whose subscriber is being deleted.
 -- Each event has its own planned_at, because a cursor over IDs would skip events that commit late. p_from only lets a
 -- busy job skip the index entries of the events that it has planned.
 create or replace function mdm._plan_events(
@@ -150,37 +159,45 @@ set jit = off
 as $$
 declare
   c_limit constant int := 1000;
-  c_from constant bigint := coalesce(p_from, -9223372036854775807);
+  v_from bigint := coalesce(p_from, -9223372036854775807);
+  v_locked_tenant_ids uuid[] := array[]::uuid[];
   v_ids bigint[];
   v_tenant_ids uuid[];
   v_others record;
-  v_planned int;
+  v_batch record;
 begin
-  select array_agg(e.id), array_agg(e.tenant_id)
-  into v_ids, v_tenant_ids
-  from (
-    select o.id, o.tenant_id
-    from mdm.aa_outbox_event o
-    where o.planned_at is null
-      and o.dispatched_at is null
-      and o.id >= c_from
-    order by o.id
-    limit c_limit
-    for no key update skip locked) e;
-  if v_ids is null then
-    o_has_more := false;
-    o_from := coalesce(p_from, (select o.id from mdm.aa_outbox_event o order by o.id desc limit 1));
-    return;
-  end if;
-  o_from := v_ids[1];
-  o_has_more := cardinality(v_ids) = c_limit;
-  if o_has_more then
-    v_others := mdm._lock_other_tenants_events(v_tenant_ids, v_ids[c_limit], p_search_after);
-    v_ids := v_ids || v_others.o_ids;
-    o_search_after := v_others.o_search_after;
-  end if;
-  select i.o_events, i.o_endpoint_ids into v_planned, o_endpoint_ids from mdm._insert_deliveries(v_ids) i;
-  o_has_more := o_has_more or v_planned < cardinality(v_ids);
+  loop
+    select array_agg(e.id), array_agg(e.tenant_id)
+    into v_ids, v_tenant_ids
+    from (
+      select o.id, o.tenant_id
+      from mdm.aa_outbox_event o
+      where o.planned_at is null
+        and o.dispatched_at is null
+        and o.id >= v_from
+        and (o.tenant_id = any (v_locked_tenant_ids)) is not true
+      order by o.id
+      limit c_limit
+      for no key update skip locked) e;
+    if v_ids is null then
+      o_has_more := false;
+      o_from := coalesce(p_from, (select o.id from mdm.aa_outbox_event o order by o.id desc limit 1));
+      return;
+    end if;
+    v_from := v_ids[1];
+    o_has_more := cardinality(v_ids) = c_limit;
+    if o_has_more then
+      v_others := mdm._lock_other_tenants_events(v_tenant_ids || v_locked_tenant_ids, v_ids[c_limit], p_search_after);
+      v_ids := v_ids || v_others.o_ids;
+      o_search_after := v_others.o_search_after;
+    end if;
+    v_batch := mdm._try_insert_deliveries(v_ids);
+    exit when v_batch.o_locked_tenant_ids = '{}';
+    v_locked_tenant_ids := v_locked_tenant_ids || v_batch.o_locked_tenant_ids;
+  end loop;
+  o_from := v_from;
+  o_endpoint_ids := v_batch.o_endpoint_ids;
+  o_has_more := o_has_more or v_batch.o_events < cardinality(v_ids);
 end
 $$;
 

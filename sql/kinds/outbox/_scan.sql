@@ -25,6 +25,7 @@ declare
   v_batch record;
   v_began_at timestamptz;
   v_waiting_ids uuid[];
+  v_locked_ids uuid[];
 begin
   select s.lease_no, s.began_at, s.event_from, s.search_after, s.endpoint_ids, s.starts
   into v_last
@@ -46,6 +47,14 @@ begin
       where e.enabled
       order by e.first_at, e.id) w;
     perform mdm._delete_gone_marks(v_waiting_ids);
+    -- A claim would try to lock every delivery of an endpoint that is being deleted.
+    v_locked_ids := mdm._try_lock_endpoints(o_endpoint_ids);
+    if v_locked_ids <> '{}' then
+      select array_agg(u.id), array_agg(u.start_at)
+      into o_endpoint_ids, o_starts
+      from unnest(o_endpoint_ids, o_starts) u (id, start_at)
+      where u.id <> all (v_locked_ids);
+    end if;
   else
     v_began_at := v_last.began_at;
     select v_last.endpoint_ids || array_agg(n.id), v_last.starts || array_agg(c_now)

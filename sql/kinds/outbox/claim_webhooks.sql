@@ -37,6 +37,11 @@ begin
   -- Serialize claims. That keeps each endpoint's count accurate, and an empty result then means that other jobs hold
   -- whatever is due.
   perform from mdm.aa_job_kind k where k.job_kind = 'outbox_dispatch' for no key update;
+  -- pause_kind needs that lock too, so no claim follows its commit.
+  if (select s.paused from mdm.job_kind_settings('{outbox_dispatch}') s) then
+    perform mdm._enqueue_dispatch_unless_due();
+    return;
+  end if;
   -- Set by the first claim rather than by the migration, since runners keep posting during an upgrade.
   select c.cutover_at into v_cutover from mdm.aa_webhook_id_cutover c;
   if not found then
@@ -94,6 +99,6 @@ comment on function mdm.claim_webhooks(bigint, bigint, int, int) is
   'p_per_endpoint per endpoint, or the endpoint''s max_concurrency if that is lower, or one after a pause. Skips '
   'endpoints that another job serves, and tenants that the login may not see. Sign and post body unchanged. details '
   'is NULL or an object. Send its headers with the request, and keep their values out of errors. If it has an error, '
-  'record that without a status instead of posting. If the function finds nothing to post in about 4,000 new events, '
-  'it returns no row, and ensures that another outbox_dispatch is due for the rest. Errors: MJ001 lease lost, MJ005 '
-  'limit outside 1 to 1,000 or wrong job kind.';
+  'record that without a status instead of posting. If the kind is paused, or the function finds nothing to post in '
+  'about 4,000 new events, it returns no row, and ensures that another outbox_dispatch is due for the rest. Errors: '
+  'MJ001 lease lost, MJ005 limit outside 1 to 1,000 or wrong job kind.';

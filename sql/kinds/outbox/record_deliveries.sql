@@ -1,4 +1,4 @@
--- Once these results are committed, no crash repeats their posts.
+-- The result of a released function cannot name the results that it has left out, so this waits for locked endpoints.
 create or replace function mdm.record_deliveries(p_job_id bigint, p_lease_no bigint, p_results jsonb)
 returns int
 language plpgsql
@@ -11,38 +11,20 @@ set enable_mergejoin = off
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
-declare
-  v_events bigint[];
-  v_endpoints uuid[];
-  v_count int;
-  v_endpoint_results jsonb;
 begin
   perform mdm.require_isolation();
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
   perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
-  if jsonb_typeof(p_results) is distinct from 'array' then
-    perform mdm._refuse('MJ005', 'p_results must be a JSON array', null,
-      'Pass [{"event_id": 1, "endpoint_id": "...", "status": 200, "error": null}]; '
-      'status null = no answer, error null = delivered.');
+  perform mdm._check_results(p_results);
+  -- Endpoints before their deliveries, in the order of a delete that cascades.
+  if mdm._can_lock_endpoints() then
+    perform
+    from mdm.aa_webhook_endpoint w
+    where w.id = any (array(select r.endpoint_id from jsonb_to_recordset(p_results) as r (endpoint_id uuid)))
+    order by w.id
+    for key share;
   end if;
-  v_endpoint_results := mdm._without_repeated_failures(p_results);
-  select count(*), array_agg(distinct s.event_id), array_agg(distinct s.endpoint_id)
-  into v_count, v_events, v_endpoints
-  from mdm._store_deliveries(p_job_id, p_lease_no, p_results) s;
-
-  -- Release the deliveries that were not posted.
-  update mdm.aa_webhook_delivery d
-  set job_id = null,
-    lease_no = null
-  from jsonb_to_recordset(p_results) as r (event_id bigint, endpoint_id uuid, status int, error text)
-  where r.status is null
-    and r.error is null
-    and (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
-    and (d.job_id, d.lease_no) is not distinct from (p_job_id, p_lease_no);
-
-  perform mdm._update_endpoints(v_endpoints, v_endpoint_results);
-  perform mdm._mark_events_dispatched(v_events);
-  return v_count;
+  return mdm._record_results(p_job_id, p_lease_no, p_results);
 end
 $$;
 
@@ -52,4 +34,5 @@ comment on function mdm.record_deliveries(bigint, bigint, jsonb) is
   'no response, and a null error that the event was delivered. If both are null, it was not posted. Failures follow '
   'the retry settings of outbox_dispatch. The endpoint is paused after no response, a 429, 502 or 504, or a 503 with '
   'retry_after. A delivery that keeps failing without retry_after pauses it only the first time. A 410 disables the '
-  'endpoint. Errors: MJ001 lease lost, MJ005 not an array or wrong job kind.';
+  'endpoint. Waits for a transaction that deletes one of the endpoints, which record_webhooks does not. Errors: MJ001 '
+  'lease lost, MJ005 not an array or wrong job kind.';

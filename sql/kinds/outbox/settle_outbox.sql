@@ -13,10 +13,11 @@ begin
   if p_job_ids is not null then
     return 0;
   end if;
-  foreach v_part in array array['deliveries', 'compact', 'wake'] loop
+  foreach v_part in array array['deliveries', 'events', 'compact', 'wake'] loop
     begin
       case v_part
         when 'deliveries' then v_count := mdm.give_up_deliveries(c_limit);
+        when 'events' then v_count := least(mdm._mark_stranded_events(), c_limit);
         when 'compact' then
           select case when c.o_has_more then c_limit else c.o_deleted end
           into v_count
@@ -35,4 +36,5 @@ $$;
 
 comment on function mdm.settle_outbox(bigint[]) is
   'Cleanup function of outbox_dispatch. Does the work of give_up_deliveries, compact_outbox and wake_outbox, for at '
-  'most 500 rows each. Returns the largest of their numbers, or 500 if it should be called again.';
+  'most 500 rows each. Also looks at the next 1,000 events, and marks those as dispatched whose open deliveries were '
+  'deleted. Returns the largest of these numbers, or 500 if it should be called again.';

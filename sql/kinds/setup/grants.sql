@@ -47,6 +47,7 @@ grant execute on function mdm.reindex_chunk(bigint, bigint, int) to mdm_worker;
 grant execute on function
   mdm.claim_webhooks(bigint, bigint, int, int),
   mdm.claim_deliveries(bigint, bigint, int, int),
+  mdm.record_webhooks(bigint, bigint, jsonb),
   mdm.record_deliveries(bigint, bigint, jsonb),
   mdm.enqueue_next_dispatch(bigint, bigint)
 to mdm_worker;

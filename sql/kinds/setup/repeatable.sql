@@ -85,6 +85,7 @@
 
 -- [outbox]
 \ir ../outbox/_endpoints.sql
+\ir ../outbox/_endpoint_locks.sql
 \ir ../outbox/_deliveries.sql
 \ir ../outbox/_new_events.sql
 \ir ../outbox/_requests.sql
@@ -94,6 +95,7 @@
 \ir ../outbox/enqueue_outbox_dispatch.sql
 \ir ../outbox/claim_webhooks.sql
 \ir ../outbox/claim_deliveries.sql
+\ir ../outbox/record_webhooks.sql
 \ir ../outbox/record_deliveries.sql
 \ir ../outbox/enqueue_next_dispatch.sql
 \ir ../outbox/_requeue.sql
@@ -103,6 +105,7 @@
 \ir ../outbox/wake_outbox.sql
 \ir ../outbox/_compaction.sql
 \ir ../outbox/compact_outbox.sql
+\ir ../outbox/_stranded_events.sql
 \ir ../outbox/settle_outbox.sql
 \ir ../outbox/enable_webhook_endpoint.sql
 \ir ../outbox/visible_url.sql

@@ -80,14 +80,18 @@ def store(
     conn: Connection, claimed: Row, taken: list[Row], status: int | None = 204, error: str | None = None, **more: Any
 ) -> int:
     """Record the same outcome for all of them."""
-    results = [
-        {"event_id": one["event_id"], "endpoint_id": str(one["endpoint_id"]), "status": status, "error": error} | more
-        for one in taken
-    ]
-    [row] = call(
-        conn, "record_deliveries", job_id=claimed["id"], lease_no=claimed["lease_no"], results=Jsonb(results)
-    )  # fmt: skip
-    return int(row["record_deliveries"])
+    results = _results(taken, status=status, error=error, **more)
+    return int(value(conn, "select mdm.record_deliveries(%s, %s, %s)", claimed["id"], claimed["lease_no"], results))
+
+
+def record(conn: Connection, claimed: Row, taken: list[Row], status: int = 204, error: str | None = None) -> Any:
+    """Like `store`, but without waiting for locked endpoints, as the runner does."""
+    results = _results(taken, status=status, error=error)
+    return value(conn, "select mdm.record_webhooks(%s, %s, %s)", claimed["id"], claimed["lease_no"], results)
+
+
+def _results(taken: list[Row], **outcome: Any) -> Jsonb:
+    return Jsonb([{"event_id": one["event_id"], "endpoint_id": str(one["endpoint_id"])} | outcome for one in taken])
 
 
 def deliveries(conn: Connection) -> list[Row]:

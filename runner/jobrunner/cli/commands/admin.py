@@ -42,7 +42,7 @@ def pause(
     dsn: Dsn = None,
     as_json: AsJson = False,
 ) -> None:
-    """Pause a kind. It still accepts jobs. A running reindex or import stops after its chunk; other jobs continue."""
+    """Pause a kind. It still accepts jobs. Running reindexes, imports and webhook jobs stop; others continue."""
     when = instant(until) if until is not None else None
     if when is not None and when <= datetime.now(UTC):
         raise UsageError(f"{until} has passed: use a time in the future, or run `jobrunner resume {kind}`")
@@ -52,7 +52,7 @@ def pause(
         session.run(call)
     said = f"{kind} is paused until {cell(when) if when else f'`jobrunner resume {kind}`'}"
     fields = {"kind": kind, "state": "paused", "until": when, "stops_running_jobs": stops_jobs}
-    say(f"{said}\n{pause_effect(stops_jobs=stops_jobs)}", fields, as_json=as_json)
+    say(f"{said}\n{pause_effect(kind, stops_jobs=stops_jobs)}", fields, as_json=as_json)
 
 
 def resume(kind: str, actor: Actor = None, dsn: Dsn = None, as_json: AsJson = False) -> None:

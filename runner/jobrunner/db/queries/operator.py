@@ -197,7 +197,8 @@ def pause_kind(
 def pause_stops_jobs(job_kind: str) -> Call[bool]:
     """Return whether a pause stops a kind's running jobs. Without the built-in kinds, their names are anybody's."""
     return Call(
-        "select %(job_kind)s::text in ('reindex', 'bulk_import') and to_regclass('mdm.v_reindex_progress') is not null",
+        """select %(job_kind)s::text in ('reindex', 'bulk_import', 'outbox_dispatch')
+             and to_regclass('mdm.v_reindex_progress') is not null""",
         lambda rows: bool(rows[0][0]),
         {"job_kind": job_kind},
     )

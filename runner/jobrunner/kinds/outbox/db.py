@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 import psycopg
-from psycopg.rows import args_row
+from psycopg.rows import args_row, tuple_row
 from psycopg.types.json import Jsonb
 
 from jobrunner.job import Job
@@ -49,10 +49,14 @@ def claim_webhooks(conn: psycopg.Connection[Any], job: Job, limit: int, per_endp
     return cursor.fetchall()
 
 
-def record_deliveries(conn: psycopg.Connection[Any], job: Job, results: Sequence[Posted]) -> None:
-    """Record posts; what is recorded is never posted again."""
+def record_webhooks(conn: psycopg.Connection[Any], job: Job, results: Sequence[Posted]) -> list[Posted]:
+    """Record posts, so that they are never repeated. Return those whose endpoint another transaction has locked."""
     given = Jsonb([{**one._asdict(), "endpoint_id": str(one.endpoint_id)} for one in results])
-    conn.execute("select mdm.record_deliveries(%s, %s, %s)", (job.id, job.lease_no, given))
+    [(locked_endpoints,)] = conn.cursor(row_factory=tuple_row).execute(
+        "select mdm.record_webhooks(%s, %s, %s) -> 'locked_endpoints'", (job.id, job.lease_no, given)
+    )
+    locked = set(map(UUID, locked_endpoints))
+    return [one for one in results if one.endpoint_id in locked]
 
 
 def enqueue_next_dispatch(conn: psycopg.Connection[Any], job: Job) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 from uuid import UUID
@@ -77,6 +77,11 @@ class Sender:
         self._halted.clear()
         self.held -= len(results)
         return results
+
+    def put_back(self, results: Sequence[Posted]) -> None:
+        """Keep results that could not be recorded for the next `collect`."""
+        self._results += results
+        self.held += len(results)
 
     def release_waiting(self) -> None:
         """Report every delivery that has not started as not posted."""

@@ -28,7 +28,7 @@ class Answer(NamedTuple):
 
     @property
     def halts_endpoint(self) -> bool:
-        """Whether mdm.record_deliveries may pause or disable the endpoint, so that further posts must wait for it."""
+        """Whether mdm.record_webhooks may pause or disable the endpoint, so that further posts must wait for it."""
         return self.status in (None, 410, 429, 502, 504) or (self.status == 503 and self.retry_after is not None)
 
 

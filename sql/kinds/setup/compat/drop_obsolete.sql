@@ -5,6 +5,7 @@ drop function if exists
   mdm._build_vectors(uuid[]),
   mdm._create_deliveries(int),
   mdm._delete_gone_marks(),
+  mdm._insert_deliveries(bigint[]),
   mdm._lock_new_events(int),
   mdm._dead_jobs(text),
   mdm._open_payloads(text, bigint[]),
