@@ -29,6 +29,23 @@ begin
 end
 $$;
 
+-- Returns the results whose deliveries this lease holds. A worker must not lock other rows by naming them.
+create or replace function mdm._held_results(p_job_id bigint, p_lease_no bigint, p_results jsonb)
+returns table (event_id bigint, endpoint_id uuid, has_failed boolean)
+language sql
+stable
+parallel safe
+as $$
+  select r.event_id, r.endpoint_id, r.error is not null or r.status not between 200 and 299
+  from jsonb_to_recordset(p_results) as r (event_id bigint, endpoint_id uuid, status int, error text)
+  cross join lateral (
+    select
+    from mdm.aa_webhook_delivery d
+    where (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
+      and (d.job_id, d.lease_no) is not distinct from (p_job_id, p_lease_no)
+    offset 0) held;
+$$;
+
 -- Locks the deliveries and endpoints that these results will change, without waiting. Returns the endpoints of which it
 -- has skipped a row.
 create or replace function mdm._try_lock_results(p_job_id bigint, p_lease_no bigint, p_results jsonb)
@@ -36,38 +53,27 @@ returns uuid[]
 language plpgsql
 as $$
 declare
+  v_ids uuid[];
+  v_failed_ids uuid[];
   v_skipped_ids uuid[];
 begin
-  -- A row that can be read but not locked belongs to another transaction.
-  v_skipped_ids := array(
-    select distinct r.endpoint_id
-    from jsonb_to_recordset(p_results) as r (event_id bigint, endpoint_id uuid)
-    left join lateral (
-      select true
-      from mdm.aa_webhook_delivery d
-      where (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
-        and (d.job_id, d.lease_no) is not distinct from (p_job_id, p_lease_no)
-      for no key update skip locked) l (is_ours) on true
-    where case when l.is_ours is null then exists (
+  select array_agg(distinct r.endpoint_id), array_agg(distinct r.endpoint_id) filter (where r.has_failed),
+    array_agg(distinct r.endpoint_id) filter (where not exists (
       select
       from mdm.aa_webhook_delivery d
       where (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
-        and (d.job_id, d.lease_no) is not distinct from (p_job_id, p_lease_no)
-      offset 0) end);
-  if not mdm._can_lock_endpoints() then
-    return v_skipped_ids;
+      for no key update skip locked))
+  into v_ids, v_failed_ids, v_skipped_ids
+  from mdm._held_results(p_job_id, p_lease_no, p_results) r;
+  if mdm._can_lock_endpoints() then
+    -- A healthy endpoint is not written, so an open transaction that edits it delays nothing.
+    v_skipped_ids := v_skipped_ids || array(
+      select u.id
+      from unnest(v_ids) u (id)
+      cross join lateral (select e.failures from mdm.aa_webhook_endpoint e where e.id = u.id offset 0) w
+      where case when w.failures > 0 or u.id = any (v_failed_ids) then not exists (
+        select from mdm.aa_webhook_endpoint e where e.id = u.id for no key update skip locked) end);
   end if;
-  -- A healthy endpoint is not written, so an open transaction that edits it delays nothing.
-  return array(
-    select unnest(v_skipped_ids)
-    union
-    select r.endpoint_id
-    from (
-      select p.endpoint_id, bool_or(p.error is not null or p.status not between 200 and 299) as has_failed
-      from jsonb_to_recordset(p_results) as p (endpoint_id uuid, status int, error text)
-      group by p.endpoint_id) r
-    cross join lateral (select e.failures from mdm.aa_webhook_endpoint e where e.id = r.endpoint_id offset 0) w
-    where case when r.has_failed or w.failures > 0 then not exists (
-      select from mdm.aa_webhook_endpoint e where e.id = r.endpoint_id for no key update skip locked) end);
+  return array(select distinct unnest(v_skipped_ids));
 end
 $$;

@@ -20,7 +20,7 @@ begin
   if mdm._can_lock_endpoints() then
     perform
     from mdm.aa_webhook_endpoint w
-    where w.id = any (array(select r.endpoint_id from jsonb_to_recordset(p_results) as r (endpoint_id uuid)))
+    where w.id = any (array(select r.endpoint_id from mdm._held_results(p_job_id, p_lease_no, p_results) r))
     order by w.id
     for key share;
   end if;
