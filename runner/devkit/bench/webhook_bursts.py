@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import random
 import resource
 import ssl
 import subprocess
@@ -15,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from time import monotonic, process_time
 from typing import Final, NamedTuple
+from uuid import UUID
 
 import aiohttp
 from kit import HERE, Bench
@@ -26,7 +28,7 @@ from tables import Connection, number_of, wait_until
 from jobrunner.kinds.outbox.webhook import signed
 
 TENANTS: Final = 200
-ENDPOINTS: Final = 300
+ENDPOINTS: Final = 300  # the tenants get them in turn
 ANSWER_SECONDS: Final = 0.2
 MAX_FILES: Final = 1024  # the usual limit of a service
 LIMIT: Final = "bare aiohttp"
@@ -47,6 +49,10 @@ class Consumers:
     process: subprocess.Popen[str]
     urls: Sequence[str]
 
+    def urls_for(self, tenants: Sequence[int]) -> list[str]:
+        """Return the URL of each post that the events of these tenants make."""
+        return [url for tenant in tenants for url in self.urls[tenant::TENANTS]]
+
     def count(self, what: str) -> int:
         """Return the number of "posts" or "connections" so far."""
         assert self.process.stdout
@@ -56,20 +62,20 @@ class Consumers:
 
 def webhooks(bench: Bench) -> None:
     """Post the same burst with a runner, with those of --against, and with aiohttp alone."""
-    events_per_tenant = 2 if bench.quick else 20
+    events = random.Random(1).choices(range(TENANTS), k=400 if bench.quick else 4000)  # their tenants
     certificate, key = _make_certificate(bench.server.base)
     bench.version("aiohttp", aiohttp.__version__)
 
-    def run(post: Callable[[Consumers, Path, int], Burst]) -> Burst:
+    def run(post: Callable[[Consumers, Path, Sequence[int]], Burst]) -> Burst:
         with _consumers(certificate, key) as consumers:
-            return post(consumers, certificate, events_per_tenant)
+            return post(consumers, certificate, events)
 
     systems = {commit: partial(run, partial(_dispatch, bench, commit)) for commit in ("", *bench.options.against)}
     results = bench.alternate({**systems, LIMIT: partial(run, _post_bare)})
     for commit in systems:
         name = f"{commit}: " if commit else ""
         for field, measure, unit in (
-            ("rate", f"{ENDPOINTS * events_per_tenant:,} posts to {ENDPOINTS} HTTPS endpoints", "posts/s"),
+            ("rate", f"{len(events):,} events for {ENDPOINTS} HTTPS endpoints", "posts/s"),
             ("connections", "new connections", "per post"),
             ("cpu_ms", "the runner's CPU", "ms/post"),
         ):
@@ -77,9 +83,9 @@ def webhooks(bench: Bench) -> None:
             bench.report("webhooks", name + measure, ours, unit, limit, LIMIT)
 
 
-def _dispatch(bench: Bench, commit: str, consumers: Consumers, certificate: Path, events_per_tenant: int) -> Burst:
+def _dispatch(bench: Bench, commit: str, consumers: Consumers, certificate: Path, events: Sequence[int]) -> Burst:
     """Write the events in one statement, while a runner with the default settings waits for them."""
-    posts = ENDPOINTS * events_per_tenant
+    posts = len(consumers.urls_for(events))
     environ = {**ALLOW_LOOPBACK, "JOBRUNNER_WEBHOOK_CA_FILE": str(certificate)}
     with (
         bench.database(commit) as dsn,
@@ -92,10 +98,9 @@ def _dispatch(bench: Bench, commit: str, consumers: Consumers, certificate: Path
         wait_until(lambda: number_of(conn, "select count(*) from mdm.aa_job where status = 'done'") > 0, 60, "a job")
         conn.execute(
             """insert into mdm.aa_outbox_event (tenant_id, event_type, object_type, object_id, payload)
-               select t.id, 'entity.updated', 'entity', n::text, jsonb_build_object('n', n)
-               from generate_series(1, %s) n, mdm.aa_tenant t
-               order by n""",
-            (events_per_tenant,),
+               select e.tenant_id, 'entity.updated', 'entity', e.n::text, jsonb_build_object('n', e.n)
+               from unnest(%s::uuid[]) with ordinality e (tenant_id, n)""",
+            ([UUID(int=1 + tenant) for tenant in events],),
         )
         began, cpu_before = monotonic(), precise_seconds(runner.pid)
         wait_until(lambda: consumers.count("posts") >= posts, 300, "the last post", poll_seconds=0.05)
@@ -105,24 +110,26 @@ def _dispatch(bench: Bench, commit: str, consumers: Consumers, certificate: Path
     return _burst(consumers, posts, seconds, cpu_seconds)
 
 
-def _post_bare(consumers: Consumers, certificate: Path, events_per_tenant: int) -> Burst:
-    """Sign and post as much, with one kept connection for each endpoint."""
+def _post_bare(consumers: Consumers, certificate: Path, events: Sequence[int]) -> Burst:
+    """Sign and post as much, in the order of the events, with as many requests at once as there are endpoints."""
+    urls = consumers.urls_for(events)
+    left = enumerate(urls)
     tls = ssl.create_default_context()
     tls.load_verify_locations(certificate)
     body = json.dumps({"data": "x" * 200}).encode()
 
-    async def post_to(session: aiohttp.ClientSession, url: str) -> None:
-        for number in range(events_per_tenant):
+    async def post_next(session: aiohttp.ClientSession) -> None:
+        for number, url in left:
             async with session.post(url, data=body, headers=signed(f"evt_{number}", 0, body, SECRET)) as response:
                 response.raise_for_status()
 
     async def post_all() -> None:
         async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=tls, limit=0)) as session:
-            await asyncio.gather(*(post_to(session, url) for url in consumers.urls))
+            await asyncio.gather(*(post_next(session) for _ in range(ENDPOINTS)))
 
     began, cpu_before = monotonic(), process_time()
     asyncio.run(post_all())
-    return _burst(consumers, ENDPOINTS * events_per_tenant, monotonic() - began, process_time() - cpu_before)
+    return _burst(consumers, len(urls), monotonic() - began, process_time() - cpu_before)
 
 
 def _burst(consumers: Consumers, posts: int, seconds: float, cpu_seconds: float) -> Burst:
@@ -132,8 +139,8 @@ def _burst(consumers: Consumers, posts: int, seconds: float, cpu_seconds: float)
 
 
 def _add_endpoints(conn: Connection, urls: Sequence[str]) -> None:
-    add_tenants = "insert into mdm.aa_tenant (id) select gen_random_uuid() from generate_series(1, %s) returning id"
-    tenants = [tenant for (tenant,) in conn.execute(add_tenants, (TENANTS,))]
+    tenants = [UUID(int=1 + tenant) for tenant in range(TENANTS)]
+    conn.execute("insert into mdm.aa_tenant (id) select unnest(%s::uuid[])", (tenants,))
     conn.cursor().executemany(
         "insert into mdm.aa_webhook_endpoint (tenant_id, url, secret) values (%s, %s, %s)",
         [(tenants[number % TENANTS], url, SECRET) for number, url in enumerate(urls)],
