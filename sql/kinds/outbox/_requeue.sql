@@ -41,7 +41,7 @@ declare
   v_tenant_id uuid;
   v_event_ids bigint[];
 begin
-  if pg_relation_is_updatable('mdm.aa_webhook_endpoint', false) <> 0 then  -- the rows of some views cannot be locked
+  if mdm._can_lock_endpoints() then
     perform from mdm.aa_webhook_endpoint w where w.id = p_endpoint_id for key share;
   end if;
   v_tenant_id := (mdm._require_endpoint(p_endpoint_id)).o_tenant_id;
