@@ -42,6 +42,7 @@ set mdm.objects_of_kinds = '
   routine _attribute_index_name 2 uuid text;
   routine _audit_job 4 text int8 uuid jsonb;
   routine _caller_may_read 1 regclass;
+  routine _can_lock_endpoints 0;
   routine _check_email 1 jsonb;
   routine _check_email_address 2 jsonb bool;
   routine _check_email_attachments 1 jsonb;
@@ -49,6 +50,7 @@ set mdm.objects_of_kinds = '
   routine _check_email_line 2 jsonb text int4;
   routine _check_endpoint_headers 3 text jsonb bool;
   routine _check_option_keys 2 jsonb _text;
+  routine _check_results 1 jsonb;
   routine _check_row_limit 1 int4;
   routine _check_search_vector_function 1 regproc;
   routine _check_values 4 aa_import int4 _int4 bool;
@@ -86,13 +88,13 @@ set mdm.objects_of_kinds = '
   routine _has_more_entities 3 uuid uuid int8;
   routine _has_new_events 1 timestamptz;
   routine _has_stem_index 0;
+  routine _held_results 3 int8 int8 jsonb;
   routine _holds_lease 2 int8 int8;
   routine _import_report 1 uuid;
   routine _index_ddl 3 text text bool;
   routine _index_job 2 int8 int8;
   routine _index_literal 1 text;
   routine _index_sync_warnings 0;
-  routine _insert_deliveries 1 _int8;
   routine _is_enabled 1 text;
   routine _is_error_cell 1 jsonb;
   routine _is_moment 2 text text;
@@ -112,6 +114,7 @@ set mdm.objects_of_kinds = '
   routine _lock_table_warnings 0;
   routine _lock_upload 1 uuid;
   routine _mark_events_dispatched 1 _int8;
+  routine _mark_stranded_events 0;
   routine _match_attributes 1 aa_import;
   routine _match_spellings 3 aa_import uuid text;
   routine _next_delivery_at 0;
@@ -131,6 +134,7 @@ set mdm.objects_of_kinds = '
   routine _read_json 1 jsonb;
   routine _read_position 1 text;
   routine _record_email 6 int8 int8 text text text text;
+  routine _record_results 3 int8 int8 jsonb;
   routine _record_submission 3 uuid int8 timestamptz;
   routine _referenced_keys 1 jsonb;
   routine _references_of 1 uuid;
@@ -175,7 +179,10 @@ set mdm.objects_of_kinds = '
   routine _track_import 1 aa_import;
   routine _truncated_search_vector 1 jsonb;
   routine _try_import 1 uuid;
+  routine _try_insert_deliveries 1 _int8;
+  routine _try_lock_endpoints 1 _uuid;
   routine _try_lock_entities 2 _uuid _uuid;
+  routine _try_lock_results 3 int8 int8 jsonb;
   routine _unfinished_imports 2 uuid uuid;
   routine _unpack 1 jsonb;
   routine _update_endpoints 2 _uuid jsonb;
@@ -228,6 +235,7 @@ set mdm.objects_of_kinds = '
   routine record_email 4 int8 int8 text text text;
   routine record_email_sent 4 int8 int8 text text;
   routine record_scan 5 int8 int8 text int8 text;
+  routine record_webhooks 3 int8 int8 jsonb;
   routine reindex_chunk 2 int8 int8 int4;
   routine reindex_step 1 aa_job;
   routine replay_deliveries 1 uuid int8 int4 text uuid;
