@@ -126,6 +126,18 @@ def test_new_events_wait_for_a_delete_and_other_tenants_pass(
     assert endpoints.count(doomed) == (backlog if end == "rollback" else 0)
 
 
+def test_claim_does_not_wait_for_an_endpoint_that_was_switched_off_and_then_deleted(
+    conn, other, no_wait, tenant, doomed, neighbour, dispatch
+):
+    other.execute(FIRST_STEPS["switch off"], (doomed,))
+    other.execute(DELETE, (doomed,))
+    waiting = make_event(conn, tenant)
+    passing = make_event(conn, neighbour)
+    assert [one["event_id"] for one in take(no_wait, dispatch)] == [passing]
+    other.rollback()
+    assert [one["event_id"] for one in take(no_wait, dispatch)] == [waiting]
+
+
 def test_nothing_is_claimed_for_an_endpoint_whose_delete_has_begun(conn, other, no_wait, tenant, doomed, dispatch):
     make_events(conn, tenant, 2)
     take(conn, dispatch, limit=1)

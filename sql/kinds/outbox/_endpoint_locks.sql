@@ -14,9 +14,12 @@ as $$
 $$;
 
 -- Locks these endpoints against deletion, without waiting. Returns those that it has skipped, or that are gone.
+-- FOR KEY SHARE passes an open update. But if that transaction has then deleted the row, it waits in spite of SKIP
+-- LOCKED. FOR SHARE never waits, but skips every endpoint that is being edited, so it is only the fallback.
 create or replace function mdm._try_lock_endpoints(p_endpoint_ids uuid[])
 returns uuid[]
 language plpgsql
+set lock_timeout = '10ms'
 as $$
 begin
   if coalesce(p_endpoint_ids, '{}') = '{}' or not mdm._can_lock_endpoints() then
@@ -26,6 +29,12 @@ begin
     select u.id
     from unnest(p_endpoint_ids) u (id)
     where not exists (select from mdm.aa_webhook_endpoint w where w.id = u.id for key share skip locked));
+exception
+  when lock_not_available then
+    return array(
+      select u.id
+      from unnest(p_endpoint_ids) u (id)
+      where not exists (select from mdm.aa_webhook_endpoint w where w.id = u.id for share skip locked));
 end
 $$;
 
