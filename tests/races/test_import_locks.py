@@ -8,6 +8,7 @@ from factories.uploads import add_attribute, chunk, claimed_import, counts, enti
 from handlers.context import run
 from jobrunner.errors import Snooze
 from jobrunner.kinds.bulk_import import handler
+from jobrunner.kinds.bulk_import.db import import_chunk
 from runnerkit import eventually
 from sessions import background, result, wait_until_blocked
 
@@ -161,3 +162,19 @@ def test_handler_frees_its_worker_and_resumes_without_losing_an_attempt(
     run(handler.bulk_import, worker, claimed_import(worker))
     assert counts(conn, import_id) == (0, 9, 0, 0)
     assert job(conn, claimed["id"])["attempts"] == 1
+
+
+def test_chunks_that_meet_a_locked_entity_leave_the_size_as_it_is(worker, other, import_id, monkeypatch):
+    """A chunk that stores nothing ends early, and would make the next ones too large."""
+    limits = set()
+
+    def note_limit(conn, running, limit, reject):
+        limits.add(limit)
+        return import_chunk(conn, running, limit, reject)
+
+    monkeypatch.setattr(handler, "import_chunk", note_limit)
+    monkeypatch.setattr(handler, "MAX_WAITS", 1)
+    other.execute(EDIT, ("k7",))
+    with pytest.raises(Snooze):
+        run(handler.bulk_import, worker, claimed_import(worker))
+    assert limits == {handler.FIRST_ROWS}

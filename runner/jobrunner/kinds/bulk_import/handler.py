@@ -88,9 +88,11 @@ def _import(job: Job, ctx: Context) -> None:
         if done.is_last:
             ctx.logger.info("import_done")
             return
-        if done.locked_row is None:
+        has_rows = bool(done.rows_imported or done.rows_rejected)
+        # A chunk that has met a lock stores nothing, or is cut short. Its time says nothing about its size.
+        if has_rows and done.locked_row is None:
             size.adjust(monotonic() - began)
-        if done.locked_row is None or done.rows_imported or done.rows_rejected:
+        if has_rows or done.locked_row is None:
             waits = 0
             give_way(job, ctx, size)
             continue
