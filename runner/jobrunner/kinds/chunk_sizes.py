@@ -23,7 +23,7 @@ CHUNKS_BETWEEN_FIRST_PROBES: Final = 2  # until there are that many samples
 class ChunkSize:
     """The number of rows for the next chunk, such that it takes about `target_seconds`.
 
-    A chunk also has an overhead, which fewer rows would not shorten: round trips, the commit, statement triggers. So
+    A chunk also has an overhead, which fewer rows would not shorten: mainly round trips and the commit. So
     now and then a chunk of one row, a probe, measures it. If it takes up most of the target, chunks may take longer.
     """
 

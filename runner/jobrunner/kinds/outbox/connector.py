@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import re
 import socket
 import ssl
@@ -68,7 +69,7 @@ class Connector(TCPConnector):
         self._factory: Any = partial(_RecordingProtocol, loop=self._loop)
         self._guard = guard
         self._used = WeakSet[ResponseHandler]()
-        self._idle: dict[ResponseHandler, None] = {}  # in the order of their release
+        self._idle: set[ResponseHandler] = set()
 
     async def connect(self, *args: Any, **kwargs: Any) -> Connection:
         """Return a connection that records its response in the current Exchange."""
@@ -81,7 +82,7 @@ class Connector(TCPConnector):
             protocol.received = exchange.received
         if protocol is not None:
             self._used.add(protocol)
-            self._idle.pop(protocol, None)
+            self._idle.discard(protocol)
             connection.add_callback(partial(self._keep, protocol))
         return connection
 
@@ -95,16 +96,19 @@ class Connector(TCPConnector):
             connection.close()
 
     def _keep(self, protocol: ResponseHandler) -> None:
-        """Count a released connection as idle. If there are too many, close the one that has been idle longest."""
+        """Count a released connection as idle. If there are too many, close one at random.
+
+        When endpoints get their posts in turn, the one that has been idle longest is exactly the one needed next.
+        """
         if protocol.should_close:
             return
-        self._idle[protocol] = None
+        self._idle.add(protocol)
         if len(self._idle) > MAX_IDLE_CONNECTIONS:
-            self._idle = {one: None for one in self._idle if one.is_connected()}
+            self._idle = {one for one in self._idle if one.is_connected()}
         if len(self._idle) > MAX_IDLE_CONNECTIONS:
-            oldest = next(iter(self._idle))
-            del self._idle[oldest]
-            oldest.abort()  # close() would hold the descriptor until the endpoint confirms the end of TLS
+            surplus = random.choice(list(self._idle))
+            self._idle.remove(surplus)
+            surplus.abort()  # close() would hold the descriptor until the endpoint confirms the end of TLS
 
     def _open_socket(self, info: AddrInfoType) -> socket.socket:
         """Check the address here too, because aiohttp skips the resolver for a URL with an IP address."""

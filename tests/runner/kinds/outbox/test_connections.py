@@ -66,17 +66,27 @@ def test_busy_connections_do_not_count_against_the_limit_of_idle_ones():
     asyncio.run(run())
 
 
-def test_connection_that_was_idle_longest_makes_room():
+def test_idle_connections_beyond_the_limit_are_closed():
     async def run():
         async with asyncio.timeout(60), Endpoints() as endpoints:
-            frequent, *rare = [await endpoints.add() for _ in range(MAX_IDLE + 3)]
-            for url in rare:
-                await endpoints.post(frequent)
+            urls = [await endpoints.add() for _ in range(MAX_IDLE + 3)]
+            for url in urls:
                 await endpoints.post(url)
-            assert [await endpoints.closed.get() for _ in range(3)] == rare[:3]
-            for url in (frequent, *rare[3:]):
+            closed = [await endpoints.closed.get() for _ in range(3)]
+            for url in set(urls).difference(closed):
                 await endpoints.post(url)
-            assert endpoints.opened == 1 + len(rare)
-            await endpoints.post(rare[0])
+            assert endpoints.opened == len(urls)
+            await endpoints.post(closed[0])
+
+    asyncio.run(run())
+
+
+def test_most_connections_are_reused_when_too_many_endpoints_take_turns():
+    async def run():
+        async with asyncio.timeout(60), Endpoints() as endpoints:
+            turns = [await endpoints.add() for _ in range(MAX_IDLE + 1)] * 100
+            for url in turns:
+                await endpoints.post(url)
+            assert endpoints.opened < 0.6 * len(turns)  # 0.4 on average
 
     asyncio.run(run())
