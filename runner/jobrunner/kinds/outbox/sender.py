@@ -38,7 +38,7 @@ class _Endpoint:
 class Sender:
     """Posts the deliveries that one job has claimed, at most `per_endpoint` at a time to each endpoint."""
 
-    def __init__(self, poster: Poster, per_endpoint: int, on_result: Callable[[], None]) -> None:
+    def __init__(self, poster: Poster, per_endpoint: int, on_result: Callable[[Posted], None]) -> None:
         self._poster = poster
         self._per_endpoint = per_endpoint
         self._on_result = on_result
@@ -130,5 +130,6 @@ class Sender:
 
     def _report(self, delivery: Delivery, answer: Answer) -> None:
         self._held_characters -= len(delivery.body)
-        self._results.append(Posted(delivery.event_id, delivery.endpoint_id, *answer))
-        self._on_result()
+        posted = Posted(delivery.event_id, delivery.endpoint_id, *answer)
+        self._results.append(posted)
+        self._on_result(posted)

@@ -1,0 +1,39 @@
+"""Logs failed posts. A delivery keeps only its last error, and none once a retry has succeeded."""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict
+from collections.abc import Callable
+from time import monotonic
+from typing import Final
+from uuid import UUID
+
+from jobrunner.kinds.outbox.db import Posted
+
+QUIET_SECONDS: Final = 60.0
+
+
+class FailureLog:
+    """Logs at most one failed post a minute for each endpoint."""
+
+    def __init__(self, clock: Callable[[], float] = monotonic) -> None:
+        self._clock = clock
+        self._logged_at = OrderedDict[UUID, float]()  # oldest first
+
+    def note(self, posted: Posted, logger: logging.LoggerAdapter[logging.Logger]) -> None:
+        """Log a post if it has failed, unless its endpoint has had a line within the last minute."""
+        if posted.error is None:
+            return
+        now = self._clock()
+        while self._logged_at and next(iter(self._logged_at.values())) <= now - QUIET_SECONDS:
+            self._logged_at.popitem(last=False)
+        if posted.endpoint_id in self._logged_at:
+            return
+        self._logged_at[posted.endpoint_id] = now
+        # The error of a response has its body, in which a consumer may quote the payload.
+        error = posted.error if posted.status is None else f"HTTP {posted.status}"
+        logger.warning(
+            "webhook_failed",
+            extra={"endpoint_id": str(posted.endpoint_id), "event_id": posted.event_id, "error": error},
+        )
