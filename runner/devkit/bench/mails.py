@@ -19,6 +19,7 @@ from mail_server import ACCEPT_SECONDS, mail_server
 from paces import connect
 from queues import DRIVERS, NODEMAILER, interpreter, is_usable
 from tables import number_of, settle, wait_until
+from tls import make_certificate
 
 WORKERS: Final = (4, 16)
 DATABASE_ROUND_TRIP_SECONDS: Final = 0.001
@@ -71,11 +72,8 @@ def _make_certificates(folder: Path) -> None:
     if system is None:
         raise SystemExit("bench: mail needs the system's certificate authorities: install ca-certificates")
     folder.mkdir(exist_ok=True)
-    command = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out server.pem -subj /CN=localhost"
-    subprocess.run(
-        [*command.split(), "-addext=subjectAltName=DNS:localhost"], cwd=folder, check=True, capture_output=True
-    )
-    (folder / "authorities.pem").write_bytes(Path(system).read_bytes() + (folder / "server.pem").read_bytes())
+    certificate, _ = make_certificate(folder)
+    (folder / "authorities.pem").write_bytes(Path(system).read_bytes() + certificate.read_bytes())
 
 
 def _measure(sender: Sender, workers: int, seconds: float, folder: Path) -> Sent:

@@ -24,6 +24,7 @@ from machine import precise_seconds
 from paces import connect
 from platform_jobs import ALLOW_LOOPBACK, SECRET
 from tables import Connection, number_of, wait_until
+from tls import make_certificate
 
 from jobrunner.kinds.outbox.webhook import signed
 
@@ -63,7 +64,7 @@ class Consumers:
 def webhooks(bench: Bench) -> None:
     """Post the same burst with a runner, with those of --against, and with aiohttp alone."""
     events = random.Random(1).choices(range(TENANTS), k=400 if bench.quick else 4000)  # their tenants
-    certificate, key = _make_certificate(bench.server.base)
+    certificate, key = make_certificate(bench.server.base)
     bench.version("aiohttp", aiohttp.__version__)
 
     def run(post: Callable[[Consumers, Path, Sequence[int]], Burst]) -> Burst:
@@ -158,13 +159,3 @@ def _consumers(certificate: Path, key: Path) -> Iterator[Consumers]:
             yield Consumers(made, [f"https://127.0.0.1:{port}/hook" for port in json.loads(made.stdout.readline())])
         finally:
             made.kill()
-
-
-def _make_certificate(folder: Path) -> tuple[Path, Path]:
-    certificate, key = folder / "webhooks.pem", folder / "webhooks.key"
-    subprocess.run(
-        ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", key, "-out", certificate,
-         "-subj", "/CN=127.0.0.1", "-addext", "subjectAltName=IP:127.0.0.1"],
-        check=True, capture_output=True,
-    )  # fmt: skip
-    return certificate, key
