@@ -29,6 +29,7 @@ declare
   v_cursor jsonb;
   v_cutoff timestamptz;
 begin
+  perform mdm.require_isolation();
   perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   if num_nonnulls(p_event_id, p_since) <> 1 then
     perform mdm._refuse('MJ005', 'pass either p_event_id or p_since', null,
