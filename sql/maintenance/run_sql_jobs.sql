@@ -24,7 +24,15 @@ begin
     loop
       v_error := null;
       begin
-        v_ended := mdm.run_sql_job_step(v_job.id, v_job.lease_no);
+        begin
+          v_ended := mdm.run_sql_job_step(v_job.id, v_job.lease_no);
+        exception
+          when query_canceled then
+            -- PostgreSQL signals a cancellation twice: to the process, and to its group. Wait for the second signal
+            -- here, or it could interrupt the statements that free the job.
+            perform pg_catalog.pg_sleep(0.1);
+            raise;
+        end;
       exception
         when query_canceled then
           v_cancellation := sqlerrm;
