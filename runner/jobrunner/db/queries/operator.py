@@ -20,6 +20,8 @@ JOB_COLUMNS: Final = """job_id, job_kind, tenant_id, tenant_name, status, attemp
 # The latest time that Python can hold in every time zone.
 LATEST_TIME: Final = datetime.max.replace(tzinfo=UTC) - timedelta(days=1)
 COUNTED_DEAD_JOBS: Final = 10_000  # where group_dead_jobs stops
+# Without the built-in kinds, an application may use their names for its own.
+HAS_BUILT_IN_KINDS: Final = "to_regclass('mdm.v_reindex_progress') is not null"
 
 
 def dead_jobs(job_ids: Sequence[int]) -> Call[list[Any]]:
@@ -156,10 +158,11 @@ def explain_replay(job_ids: Sequence[int]) -> Call[list[Any]]:
 def unfinished_imports(job_ids: Sequence[int]) -> Call[list[int]]:
     """Return those of these jobs that are built-in imports, unless they are done."""
     return Call(
-        """select array(
-             select job_id
-             from mdm.v_job
-             where job_id = any (%(job_ids)s::bigint[]) and job_kind = 'bulk_import' and status <> 'done')""",
+        f"""select array(
+              select job_id
+              from mdm.v_job
+              where job_id = any (%(job_ids)s::bigint[]) and job_kind = 'bulk_import' and status <> 'done'
+                and {HAS_BUILT_IN_KINDS})""",
         value,
         {"job_ids": list(job_ids)},
     )
@@ -195,10 +198,9 @@ def pause_kind(
 
 
 def pause_stops_jobs(job_kind: str) -> Call[bool]:
-    """Return whether a pause stops a kind's running jobs. Without the built-in kinds, their names are anybody's."""
+    """Return whether a pause stops a kind's running jobs."""
     return Call(
-        """select %(job_kind)s::text in ('reindex', 'bulk_import', 'outbox_dispatch')
-             and to_regclass('mdm.v_reindex_progress') is not null""",
+        f"select %(job_kind)s::text in ('reindex', 'bulk_import', 'outbox_dispatch') and {HAS_BUILT_IN_KINDS}",
         lambda rows: bool(rows[0][0]),
         {"job_kind": job_kind},
     )
