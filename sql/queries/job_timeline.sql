@@ -46,13 +46,8 @@ begin
   end if;
 
   return query
-    with audit as (
-      select e.occurred_at, e.action::text as action, mdm._audited_login(e.session_role, e.payload) as actor, e.payload
-      from mdm.find_entries(p_job_id) e
-      where not v_partial
-      union all
-      select a.occurred_at, a.action::text, mdm._audited_login(a.session_role, a.payload),
-        a.payload || jsonb_build_object('provider_reply', mdm._redact_error(p_job_id, a.payload ->> 'provider_reply'))
+    with nearby as materialized (
+      select a.occurred_at, a.action, a.session_role, a.payload, row_number() over () as place
       from mdm.aa_audit_log a
       where v_partial
         and a.object_type = 'job'
@@ -60,6 +55,17 @@ begin
         and (a.occurred_at between v_job.created_at and v_job.created_at + c_near
           or a.occurred_at between v_due_at and v_due_at + c_near
           or a.occurred_at between v_ending_at and v_until + c_near)),
+    audit as (
+      select e.occurred_at, e.action::text as action, mdm._audited_login(e.session_role, e.payload) as actor, e.payload
+      from mdm.find_entries(p_job_id) e
+      where not v_partial
+      union all
+      -- All replies are redacted in one call, because each call reads the job's payload.
+      select n.occurred_at, n.action::text, mdm._audited_login(n.session_role, n.payload),
+        n.payload || jsonb_build_object('provider_reply', (
+          select mdm.redact_texts(p_job_id, array_agg(o.payload ->> 'provider_reply' order by o.place))
+          from nearby o)[n.place])
+      from nearby n),
     failure as (
       select least(s.saved_at, v_job.completed_at) as at, f.attempt, s.value ->> 'error' as error,
         (v_job.completed_at is not null and f.attempt = v_job.attempts and s.saved_at >= v_job.claimed_at) is true

@@ -95,18 +95,18 @@ def test_replies_are_shown_without_the_redacted_values_that_they_quote(conn, mon
 
 
 @pytest.mark.slow
-def test_partial_timeline_of_a_mail_in_a_backlog_has_the_redacted_reply(conn, monitor, tenant):
-    job_id = send(conn, tenant, {ADA: f"250 {BODY}"})
+def test_partial_timeline_of_a_mail_in_a_backlog_has_the_redacted_replies(conn, monitor, tenant):
+    job_id = send(conn, tenant, {ADA: f"250 {BODY}", BOB: f"250 OK {BODY}"})
     conn.execute("update mdm.aa_job set created_at = created_at - interval '1h', available_at = now() - interval '1h'")
     conn.execute(
         """insert into mdm.aa_audit_log (occurred_at, action, actor_principal_id, session_role, object_type, object_id)
            select occurred_at - interval '30 min', 'job_done', actor_principal_id, session_role, 'job', '0'
-           from mdm.aa_audit_log, generate_series(1, 100001)
+           from mdm.aa_audit_log, generate_series(1, 50001)
            where action = 'email_sent'"""
     )
-    details = {row["event"]: row["detail"] for row in call(monitor, "job_timeline", job_id=job_id)}
-    assert "partial" in details
-    assert details["email_sent"] == "250 [redacted]"
+    events = call(monitor, "job_timeline", job_id=job_id)
+    assert events[-1]["event"] == "partial"
+    assert [row["detail"] for row in events if row["event"] == "email_sent"] == ["250 [redacted]", "250 OK [redacted]"]
 
 
 @pytest.mark.parametrize(("key", "secret"), [("Subject", SUBJECT), ("TO", ADA)])
