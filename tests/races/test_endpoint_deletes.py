@@ -89,16 +89,20 @@ def test_open_edit_of_an_endpoint_delays_only_results_that_change_it(conn, other
     assert endpoint(conn, doomed)["failures"] == 0
 
 
-def test_record_deliveries_waits_for_a_delete_without_a_deadlock(conn, other, session, tenant, doomed, dispatch):
+@pytest.mark.parametrize("step", ["lock", "deliveries"])
+@pytest.mark.parametrize(("end", "recorded"), [("commit", 0), ("rollback", 1)])
+def test_record_deliveries_waits_for_a_delete_without_a_deadlock(
+    conn, other, session, tenant, doomed, dispatch, step, end, recorded
+):
     make_event(conn, tenant)
     taken = take(conn, dispatch)
-    other.execute(FIRST_STEPS["lock"], (doomed,))  # a delete that has not reached the deliveries yet
+    other.execute(FIRST_STEPS[step], (doomed,))
     worker = session()
     recording = background(store, worker, dispatch, taken, 429, "HTTP 429")
     wait_until_blocked(conn, worker, recording)
     other.execute(DELETE, (doomed,))
-    other.commit()
-    assert result(recording) == 0
+    getattr(other, end)()
+    assert result(recording) == recorded
 
 
 @pytest.mark.parametrize("backlog", [1, 1100])

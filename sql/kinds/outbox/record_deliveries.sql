@@ -16,13 +16,26 @@ begin
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
   perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   perform mdm._check_results(p_results);
-  -- Endpoints before their deliveries, in the order of a delete that cascades.
+  -- Lock endpoints before their deliveries, in the order of a delete that cascades.
   if mdm._can_lock_endpoints() then
-    perform
-    from mdm.aa_webhook_endpoint w
-    where w.id = any (array(select r.endpoint_id from mdm._held_results(p_job_id, p_lease_no, p_results) r))
-    order by w.id
-    for key share;
+    begin
+      perform
+      from mdm.aa_webhook_endpoint w
+      where w.id = any (array(select r.endpoint_id from mdm._held_results(p_job_id, p_lease_no, p_results) r))
+      order by w.id
+      for key share;
+      perform
+      from mdm._held_results(p_job_id, p_lease_no, p_results) r
+      cross join lateral (
+        select
+        from mdm.aa_webhook_delivery d
+        where (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
+        for no key update nowait) locked;
+    exception
+      when lock_not_available then
+        -- A delete has begun with the deliveries, as an ORM's does. Free the endpoints, and wait in that order.
+        null;
+    end;
   end if;
   return mdm._record_results(p_job_id, p_lease_no, p_results);
 end
