@@ -57,6 +57,7 @@ declare
   c_object_types constant text[] := array['job', 'signal', 'job_kind', 'shared_limit'];
   c_chunk constant int := 1000;
   v_ids bigint[];
+  v_cool_down_ids bigint[];
   v_running bigint;
   v_jobs bigint;
   v_schedules bigint;
@@ -84,14 +85,17 @@ begin
   update mdm.aa_job_wait_item i set outcome = null where i.child_id = any (v_ids) and i.outcome is not null;
   delete from mdm.aa_job_value v where v.tenant_id = p_tenant_id;
   delete from mdm.aa_job_signal s where s.tenant_id = p_tenant_id;
-  -- A cool-down for all tenants stays, without the text that one of this tenant's jobs gave it.
-  perform
-  from mdm.aa_job_cool_down c
-  where c.tenant_id = p_tenant_id or c.job_id = any (v_ids)
-  order by c.id
-  for update;
+  -- A cool-down for all tenants stays, without the text that one of this tenant's jobs gave it. A job that retention or
+  -- a discard has deleted earlier may have been this tenant's too.
+  v_cool_down_ids := array(
+    select c.id
+    from mdm.aa_job_cool_down c
+    where c.tenant_id = p_tenant_id
+      or (not c.per_tenant and not exists (select from mdm._all_jobs j where j.id = c.job_id offset 0))
+    order by c.id
+    for update);
   delete from mdm.aa_job_cool_down c where c.tenant_id = p_tenant_id;
-  update mdm.aa_job_cool_down c set reason = '' where c.job_id = any (v_ids);
+  update mdm.aa_job_cool_down c set reason = '' where c.id = any (v_cool_down_ids);
   delete from mdm.aa_job_bucket b where b.tenant_id = p_tenant_id and mdm._key_of_bucket(b) is not null;
 
   perform mdm.require_visible_rows('{aa_audit_log}');

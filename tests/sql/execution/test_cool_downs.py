@@ -187,6 +187,20 @@ def test_purging_a_tenant_deletes_its_cool_down_and_its_reasons(conn, tenants):
     assert [(row["tenant_name"], row["reason"]) for row in shown(conn)] == [(None, ""), ("a", "own"), (None, "own")]
 
 
+def test_purging_a_tenant_deletes_the_reason_of_a_job_that_is_already_gone(conn, tenants):
+    job_id = value(conn, "select job_id from mdm.aa_job_cool_down where not per_tenant")
+    call(conn, "stop_job", job_id=job_id)
+    call(conn, "discard_job", job_id=job_id)
+    call(conn, "purge_tenant", tenant_id=tenants["b"], reason="asked for it")
+    assert [row["reason"] for row in shown(conn)] == ["", "own", "own"]
+
+
+def test_bound_purge_keeps_the_reason_that_another_tenants_job_gave(conn, connect, tenants):
+    bind(conn, "test_mdm_admin", tenants["a"])
+    call(connect(role="mdm_admin"), "purge_tenant", tenant_id=tenants["a"], reason="asked for it")
+    assert [row["reason"] for row in shown(conn)] == ["b's secret", "own", "own"]
+
+
 def test_maintenance_forgets_a_cool_down_an_hour_after_its_end(conn):
     left = (
         "select array[(select count(*) from mdm.aa_job_cool_down), count(*)] from mdm.aa_job_kind where has_cool_downs"
