@@ -105,6 +105,24 @@ def test_record_deliveries_waits_for_a_delete_without_a_deadlock(
     assert result(recording) == recorded
 
 
+@pytest.mark.parametrize("step", ["lock", "deliveries"])
+def test_record_deliveries_holds_no_other_endpoint_while_it_waits(conn, other, session, tenant, dispatch, step):
+    lower, higher = sorted(make_endpoint(conn, tenant) for _ in range(2))
+    make_event(conn, tenant)
+    taken = take(conn, dispatch)
+    other.execute(FIRST_STEPS[step], (higher,))
+    if step == "deliveries":
+        other.execute(FIRST_STEPS[step], (lower,))
+        other.execute(DELETE, (higher,))
+    worker = session()
+    recording = background(store, worker, dispatch, taken)
+    wait_until_blocked(conn, worker, recording)
+    other.execute(DELETE, (lower,))
+    other.execute(DELETE, (higher,))
+    other.commit()
+    assert result(recording) == 0
+
+
 @pytest.mark.parametrize("backlog", [1, 1100])
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_new_events_wait_for_a_delete_and_other_tenants_pass(

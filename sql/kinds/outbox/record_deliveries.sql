@@ -11,32 +11,34 @@ set enable_mergejoin = off
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
+declare
+  v_locked_ids uuid[];
 begin
   perform mdm.require_isolation();
   perform mdm._claimed_job(p_job_id, p_lease_no, '{outbox_dispatch}');
   perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   perform mdm._check_results(p_results);
-  -- Lock endpoints before their deliveries, in the order of a delete that cascades.
-  if mdm._can_lock_endpoints() then
-    begin
-      perform
-      from mdm.aa_webhook_endpoint w
-      where w.id = any (array(select r.endpoint_id from mdm._held_results(p_job_id, p_lease_no, p_results) r))
-      order by w.id
-      for key share;
-      perform
-      from mdm._held_results(p_job_id, p_lease_no, p_results) r
-      cross join lateral (
-        select
-        from mdm.aa_webhook_delivery d
-        where (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
-        for no key update nowait) locked;
-    exception
-      when lock_not_available then
-        -- A delete has begun with the deliveries, as an ORM's does. Free the endpoints, and wait in that order.
-        null;
-    end;
-  end if;
+  -- A delete that cascades locks an endpoint before its deliveries, and an ORM's delete locks the deliveries first. So
+  -- try both without waiting. If that fails, free all of them, and wait for the rows that the delete has locked first.
+  begin
+    perform
+    from mdm._held_results(p_job_id, p_lease_no, p_results) r
+    cross join lateral (
+      select
+      from mdm.aa_webhook_delivery d
+      where (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
+      for no key update nowait) locked;
+    v_locked_ids := mdm._try_lock_endpoints(
+      array(select distinct r.endpoint_id from mdm._held_results(p_job_id, p_lease_no, p_results) r));
+    if v_locked_ids <> '{}' then
+      raise lock_not_available using hint = 'The handler below waits for the endpoints.';
+    end if;
+  exception
+    when lock_not_available then
+      if v_locked_ids <> '{}' then  -- otherwise _record_results waits for the deliveries
+        perform from mdm.aa_webhook_endpoint w where w.id = any (v_locked_ids) order by w.id for key share;
+      end if;
+  end;
   return mdm._record_results(p_job_id, p_lease_no, p_results);
 end
 $$;
