@@ -86,12 +86,16 @@ begin
   delete from mdm.aa_job_value v where v.tenant_id = p_tenant_id;
   delete from mdm.aa_job_signal s where s.tenant_id = p_tenant_id;
   -- A cool-down for all tenants stays, without the text that one of this tenant's jobs gave it. A job that retention or
-  -- a discard has deleted earlier may have been this tenant's too.
+  -- a discard has deleted earlier may have been this tenant's too, but a bound login must not change what may be
+  -- another tenant's.
   v_cool_down_ids := array(
     select c.id
     from mdm.aa_job_cool_down c
     where c.tenant_id = p_tenant_id
-      or (not c.per_tenant and not exists (select from mdm._all_jobs j where j.id = c.job_id offset 0))
+      or c.job_id = any (v_ids)
+      or (not c.per_tenant
+        and mdm.bound_tenants() is null
+        and not exists (select from mdm.aa_job j where j.id = c.job_id offset 0))
     order by c.id
     for update);
   delete from mdm.aa_job_cool_down c where c.tenant_id = p_tenant_id;

@@ -117,8 +117,6 @@ RULES: dict[str, LiteralString] = {
             -- These get jobs, or a tenant, that the caller may see.
             '_lock_round_robin', '_count_jobs_of', '_limits_to_run_under', '_lock_jobs_ahead', '_deal_fair_places',
             '_key_jobs_by_time', '_key_jobs_by_id', '_key_holders', '_next_jobs_of_key', '_has_unfinished_members',
-            -- This only checks whether the job of a cool-down still exists, and does not tell its caller.
-            '_erase_tenant',
             -- This only looks up the view's owner.
             'force_row_security',
             -- Floors serve all tenants, and no caller reads them.

@@ -196,6 +196,7 @@ def test_purging_a_tenant_deletes_the_reason_of_a_job_that_is_already_gone(conn,
 
 
 def test_bound_purge_keeps_the_reason_that_another_tenants_job_gave(conn, connect, tenants):
+    conn.execute("delete from mdm.aa_job where id = (select job_id from mdm.aa_job_cool_down where not per_tenant)")
     bind(conn, "test_mdm_admin", tenants["a"])
     call(connect(role="mdm_admin"), "purge_tenant", tenant_id=tenants["a"], reason="asked for it")
     assert [row["reason"] for row in shown(conn)] == ["b's secret", "own", "own"]
