@@ -45,6 +45,32 @@ begin
 end
 $$;
 
+-- Deletes a tenant's cool-downs. A cool-down for all tenants stays, without the reason that one of these jobs gave it.
+-- A job that retention or a discard has deleted earlier may have been this tenant's too. It may also have been another
+-- tenant's, so a bound login leaves its reason.
+create or replace function mdm._erase_cool_downs(p_tenant_id uuid, p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set jit = off
+as $$
+declare
+  c_ids constant bigint[] := array(
+    select c.id
+    from mdm.aa_job_cool_down c
+    where c.tenant_id = p_tenant_id
+      or c.job_id = any (p_job_ids)
+      or (not c.per_tenant
+        and mdm.bound_tenants() is null
+        and not exists (select from mdm.aa_job j where j.id = c.job_id offset 0))
+    order by c.id
+    for update);
+begin
+  delete from mdm.aa_job_cool_down c where c.tenant_id = p_tenant_id;
+  update mdm.aa_job_cool_down c set reason = '' where c.id = any (c_ids);
+end
+$$;
+
 -- Erases a tenant's data from the engine, and returns the counts. Raises MJ004 if one of its jobs is running.
 -- The tenant's audit rows keep who did what and when, and lose what was copied from the job. No other function updates
 -- audit rows, though retention deletes them.
@@ -57,7 +83,6 @@ declare
   c_object_types constant text[] := array['job', 'signal', 'job_kind', 'shared_limit'];
   c_chunk constant int := 1000;
   v_ids bigint[];
-  v_cool_down_ids bigint[];
   v_running bigint;
   v_jobs bigint;
   v_schedules bigint;
@@ -85,21 +110,7 @@ begin
   update mdm.aa_job_wait_item i set outcome = null where i.child_id = any (v_ids) and i.outcome is not null;
   delete from mdm.aa_job_value v where v.tenant_id = p_tenant_id;
   delete from mdm.aa_job_signal s where s.tenant_id = p_tenant_id;
-  -- A cool-down for all tenants stays, without the text that one of this tenant's jobs gave it. A job that retention or
-  -- a discard has deleted earlier may have been this tenant's too, but a bound login must not change what may be
-  -- another tenant's.
-  v_cool_down_ids := array(
-    select c.id
-    from mdm.aa_job_cool_down c
-    where c.tenant_id = p_tenant_id
-      or c.job_id = any (v_ids)
-      or (not c.per_tenant
-        and mdm.bound_tenants() is null
-        and not exists (select from mdm.aa_job j where j.id = c.job_id offset 0))
-    order by c.id
-    for update);
-  delete from mdm.aa_job_cool_down c where c.tenant_id = p_tenant_id;
-  update mdm.aa_job_cool_down c set reason = '' where c.id = any (v_cool_down_ids);
+  perform mdm._erase_cool_downs(p_tenant_id, v_ids);
   delete from mdm.aa_job_bucket b where b.tenant_id = p_tenant_id and mdm._key_of_bucket(b) is not null;
 
   perform mdm.require_visible_rows('{aa_audit_log}');

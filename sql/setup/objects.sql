@@ -254,6 +254,7 @@ set mdm.objects_of_engine = '
   routine _enqueue_successor 3 aa_job jsonb uuid;
   routine _enqueue_with_key_if_free 4 aa_job jsonb text uuid;
   routine _erase_continuations 1 _int8;
+  routine _erase_cool_downs 2 uuid _int8;
   routine _erase_jobs 1 _int8;
   routine _erase_tenant 3 uuid text uuid;
   routine _erase_waits 1 _int8;

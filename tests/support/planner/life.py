@@ -599,6 +599,7 @@ def repeated_refusal(conn: Connection) -> Iterator[Step]:
     refused = claim_one(conn, kind)
     yield "start_cool_down, again", {CLAIM, DONE, PKEY}, lambda by: cool_down(by, refused)
     yield "most_released_job", {CLAIM, PARKED, PKEY}, lambda by: call(by, "most_released_job", job_kind=kind)
+    yield "_erase_cool_downs", {PKEY}, lambda by: rows(by, "select mdm._erase_cool_downs(%s, null)", TENANTS[-1])
     conn.execute("delete from mdm.aa_job_cool_down where limit_name = %s", [kind])
     finish(conn, claim_one(conn, kind))
     yield "claim, after standing aside", {CLAIM, DONE, PKEY, WAITING}, lambda by: claim(by, kind)
