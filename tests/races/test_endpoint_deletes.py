@@ -123,6 +123,23 @@ def test_record_deliveries_holds_no_other_endpoint_while_it_waits(conn, other, s
     assert result(recording) == 0
 
 
+@pytest.mark.parametrize("order", ["ascending", "descending"])
+@pytest.mark.parametrize("steps", [["cascade"], ["deliveries", "cascade"]], ids=["cascade", "orm"])
+def test_record_deliveries_survives_the_deletes_of_two_endpoints(conn, other, session, tenant, dispatch, order, steps):
+    first, second = sorted((make_endpoint(conn, tenant) for _ in range(2)), reverse=order == "descending")
+    make_event(conn, tenant)
+    taken = sorted(take(conn, dispatch), key=lambda one: one["endpoint_id"] == first)  # the free delivery comes first
+    for step in steps:
+        other.execute(FIRST_STEPS[step], (first,))
+    worker = session()
+    recording = background(store, worker, dispatch, taken)
+    wait_until_blocked(conn, worker, recording)
+    for step in steps:
+        other.execute(FIRST_STEPS[step], (second,))
+    other.commit()
+    assert result(recording) == 0
+
+
 @pytest.mark.parametrize("backlog", [1, 1100])
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_new_events_wait_for_a_delete_and_other_tenants_pass(

@@ -20,7 +20,14 @@ begin
   perform mdm._check_results(p_results);
   -- A delete that cascades locks an endpoint before its deliveries, and an ORM's delete locks the deliveries first. So
   -- try both without waiting. If that fails, free all of them, and wait for the rows that the delete has locked first.
+  -- The endpoints are tried first, because a cascade may hold deliveries too. An ORM's delete that has not reached the
+  -- endpoint yet can still deadlock with _record_results, which holds some deliveries while it waits for others.
   begin
+    v_locked_ids := mdm._try_lock_endpoints(
+      array(select distinct r.endpoint_id from mdm._held_results(p_job_id, p_lease_no, p_results) r));
+    if v_locked_ids <> '{}' then
+      raise lock_not_available using hint = 'The handler below waits for the endpoints.';
+    end if;
     perform
     from mdm._held_results(p_job_id, p_lease_no, p_results) r
     cross join lateral (
@@ -28,11 +35,6 @@ begin
       from mdm.aa_webhook_delivery d
       where (d.event_id, d.endpoint_id) between (r.event_id, r.endpoint_id) and (r.event_id, r.endpoint_id)
       for no key update nowait) locked;
-    v_locked_ids := mdm._try_lock_endpoints(
-      array(select distinct r.endpoint_id from mdm._held_results(p_job_id, p_lease_no, p_results) r));
-    if v_locked_ids <> '{}' then
-      raise lock_not_available using hint = 'The handler below waits for the endpoints.';
-    end if;
   exception
     when lock_not_available then
       if v_locked_ids <> '{}' then  -- otherwise _record_results waits for the deliveries
