@@ -33,6 +33,7 @@ RELEASED = (
     "892d28ca",
     "cd4c9356",
     "0466a158",
+    "c01d71da",
 )
 # Schema version 1: the next release extended some of its functions, and its runners refuse later schemas.
 FIRST = RELEASED[0]
