@@ -127,7 +127,7 @@ def install(platform, folder, steps):
 
 
 def register_search_vectors(platform):
-    [block] = [each for each in blocks(RECIPES.with_name("reindexing.md")) if "german_vector" in each.text]
+    [block] = [each for each in blocks(RECIPES.with_name("reindexing.md")) if "weighted_vector" in each.text]
     create, register = block.text.replace("public.", "mdm.").split("\n\n")
     platform.execute(platform.dsn("platform"), create)
     platform.execute(platform.dsn(INSTALLER), register)
@@ -224,8 +224,8 @@ def all_kinds_have_their_effect(platform, folder):
     assert column("select attributes from mdm.ddm_entity where entity_key = 'ham'") == imported
     assert column("select count(*) from mdm.ddm_entity_version") == [3]
     assert column("select id from mdm.ddm_entity where entity_key = 'ham'")[0].version == 7
-    german = "select entity_key from mdm.ddm_entity where search_vector @@ to_tsquery('german', 'Haus')"
-    assert column(german) == ["ber"]
+    weighted = "select entity_key from mdm.ddm_entity where search_vector @@ 'häuser:A'"
+    assert column(weighted) == ["ber"]
     assert column("select index_status::text from mdm.ddm_entity_type_attribute where sortable") == ["active"]
     assert column("select gin_index_status::text from mdm.ddm_entity_type") == ["active"]
     actions = set(column("select action::text from mdm.audit_trail"))

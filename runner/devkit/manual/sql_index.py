@@ -100,7 +100,8 @@ KINDS: Final = {
     ),
     "Virus scans": "enqueue_virus_scan attachment_to_scan record_scan fail_scan settle_scans",
     "Search vectors": (
-        "request_reindex set_search_vector_function reindex_chunk reindex_step forget_progress searchable_keys"
+        "request_reindex folded_query folded_vector set_search_vector_function reindex_chunk reindex_step "
+        "forget_progress searchable_keys searchable_keys_for_writer"
     ),
     "Indexes": (
         "enqueue_index_sync enqueue_gin_backfill lock_index_builds sync_index wants_index fail_index "

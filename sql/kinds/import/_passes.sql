@@ -60,14 +60,14 @@ $$;
 
 -- Returns whether the caller of a security definer function may read a table or view.
 -- Upload endpoints have individual grants, which cannot name functions that were added later. So those functions are
--- open to mdm_producer, and ask here whether the caller may see imports. Inside them, current_user is the owner.
+-- open to mdm_producer, and ask here whether the caller may see imports.
 create or replace function mdm._caller_may_read(p_table regclass)
 returns boolean
 language sql
 stable
 parallel safe
 as $$
-  select has_table_privilege(coalesce(nullif(current_setting('role'), 'none'), session_user), p_table, 'select');
+  select has_table_privilege(mdm._caller(), p_table, 'select');
 $$;
 
 -- Raises MJ007 unless the caller may read staged rows.

@@ -7,7 +7,12 @@ language plpgsql
 as $$
 begin
   if row_security_active('mdm.ddm_entity_type_attribute'::regclass) then
-    new.search_vector := mdm._search_vector(new, mdm.searchable_keys(new.entity_type_id));
+    -- Two statements, because a CASE would need the privileges for both functions.
+    if pg_catalog.has_function_privilege('mdm.searchable_keys(uuid)'::regprocedure, 'execute') then
+      new.search_vector := mdm._search_vector(new, mdm.searchable_keys(new.entity_type_id));
+    else
+      new.search_vector := mdm._search_vector(new, mdm.searchable_keys_for_writer(new.entity_type_id));
+    end if;
     return new;
   end if;
   -- One statement with the default inlined, because the calls would cost as much as the vector. mdm._search_vector has
@@ -43,11 +48,17 @@ begin
       and not exists (
         select from pg_catalog.pg_trigger t where t.tgrelid = c.oid and t.tgname = 'ddm_entity_search_vector'))
   then
-    -- A reindex updates only search_vector, so it does not fire the trigger.
-    create trigger ddm_entity_search_vector
-      before insert or update of attributes, entity_type_id on mdm.ddm_entity
-      for each row
-      execute function mdm._set_search_vector();
+    -- A reindex updates only search_vector, so it does not fire the trigger. An adopted copy gets its trigger here too,
+    -- and may have a registered function that reads the key.
+    execute format($trigger$
+      create trigger ddm_entity_search_vector
+        before insert or update of attributes, entity_type_id %s on mdm.ddm_entity
+        for each row
+        execute function mdm._set_search_vector()
+    $trigger$, case
+      when pg_get_function_sqlbody('mdm._search_vector(mdm.ddm_entity, text[])'::regprocedure) is not null
+      then ', entity_key'
+    end);
   end if;
 end
 $$;

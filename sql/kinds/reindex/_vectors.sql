@@ -77,8 +77,8 @@ begin
 end
 $$;
 
--- Locks the entities p_ids. Returns those that come, in p_order, before the first that another transaction holds
--- (blocked_at). Deleted rows are omitted.
+-- Locks the entities p_ids. blocked_at is the first entity in p_order that another transaction holds. locked has those
+-- before it. Deleted rows are omitted.
 -- Never waits for a lock, so a reindex can neither deadlock nor hold up writers while it waits.
 --
 -- Both lookups order by id, with sorting disabled, to make the planner use the primary key: no other index returns that

@@ -25,6 +25,12 @@ begin
       perform mdm._refuse('MJ005', format('%s cannot compute search vectors', p_function::regprocedure), null,
         'Pass a function of your own that takes (mdm.ddm_entity, text[]), returns tsvector, and is not temporary.');
     end if;
+    if p_function = 'mdm.folded_vector(mdm.ddm_entity, text[])'::regprocedure and not exists (
+      select from pg_catalog.pg_attribute a where a.attrelid = 'mdm.ddm_entity'::regclass and a.attname = 'entity_key')
+    then
+      perform mdm._refuse('MJ005', 'mdm.folded_vector needs the column entity_key, which mdm.ddm_entity lacks', null,
+        'Add it as a text column, which may be null, or register a function of your own.');
+    end if;
     perform mdm._check_search_vector_function(p_function);
     if not (has_schema_privilege(v_schema, 'usage') and has_function_privilege(p_function, 'execute')) then
       perform mdm._refuse('MJ007', format('%s may not call %s', current_user, p_function), null,
@@ -37,8 +43,8 @@ end
 $$;
 
 comment on function mdm.set_search_vector_function(regproc) is
-  'Registers the platform''s function for search vectors, or restores the default if it is NULL. The function takes '
-  '(mdm.ddm_entity, text[]), which are the entity and the sorted keys of its searchable attributes, and returns '
-  'tsvector. It runs with the privileges of mdm_owner, so only the installer may register it. Stored vectors change '
-  'only with a reindex. Errors: MJ005 wrong signature, MJ007 an index login could replace it, or mdm_owner may not '
-  'call it.';
+  'Registers mdm.folded_vector or the platform''s own function for search vectors, or restores the default if it is '
+  'NULL. The function takes (mdm.ddm_entity, text[]), which are the entity and the sorted keys of its searchable '
+  'attributes, and returns tsvector. It runs with the privileges of mdm_owner, so only the installer may register it. '
+  'Stored vectors change only with a reindex. Errors: MJ005 wrong signature, or folded_vector for a table without '
+  'entity_key, MJ007 an index login could replace it, or mdm_owner may not call it.';

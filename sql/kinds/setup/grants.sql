@@ -42,6 +42,21 @@ to mdm_worker;
 -- reindex
 grant execute on function mdm.request_reindex(uuid, text, uuid) to mdm_producer, mdm_worker, mdm_admin;
 grant execute on function mdm.reindex_chunk(bigint, bigint, int) to mdm_worker;
+-- These read no table. Every role that writes or searches entities needs them, also on a platform's own table.
+grant execute on function
+  mdm.folded_vector(mdm.ddm_entity, text[]),
+  mdm.folded_query(text),
+  mdm._fold_text(text),
+  mdm._folded_text_vector(text),
+  mdm._strip_html(text)
+to public;
+-- The trigger of ddm_entity calls these as the writer. Only the last reads a table, and it checks the caller's access.
+grant execute on function
+  mdm._search_vector(mdm.ddm_entity, text[]),
+  mdm._default_search_vector(jsonb, text[]),
+  mdm._truncated_search_vector(jsonb),
+  mdm.searchable_keys_for_writer(uuid)
+to mdm_producer, mdm_worker, mdm_admin;
 
 -- outbox_dispatch
 grant execute on function

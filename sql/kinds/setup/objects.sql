@@ -41,6 +41,7 @@ set mdm.objects_of_kinds = '
   routine _attribute_index 2 uuid text;
   routine _attribute_index_name 2 uuid text;
   routine _audit_job 4 text int8 uuid jsonb;
+  routine _caller 0;
   routine _caller_may_read 1 regclass;
   routine _can_lock_endpoints 0;
   routine _check_email 1 jsonb;
@@ -79,6 +80,8 @@ set mdm.objects_of_kinds = '
   routine _find_entity_type 1 text;
   routine _find_spellings 4 uuid uuid _text bool;
   routine _fold_boolean_word 1 text;
+  routine _fold_text 1 text;
+  routine _folded_text_vector 1 text;
   routine _forget_deleted_imports 0;
   routine _forget_virus_scan 0;
   routine _gin_backfill_warnings 0;
@@ -175,6 +178,7 @@ set mdm.objects_of_kinds = '
   routine _start_or_resume_reindex 2 aa_job uuid;
   routine _store_chunk 3 aa_import int4 bool;
   routine _store_deliveries 3 int8 int8 jsonb;
+  routine _strip_html 1 text;
   routine _take_dead_jobs 1 text;
   routine _track_import 1 aa_import;
   routine _truncated_search_vector 1 jsonb;
@@ -213,6 +217,8 @@ set mdm.objects_of_kinds = '
   routine fail_import 3 int8 int8 text;
   routine fail_index 3 int8 int8 text;
   routine fail_scan 5 int8 int8 text int8 text bool;
+  routine folded_query 1 text;
+  routine folded_vector 2 ddm_entity _text;
   routine forget_progress 1 _int8;
   routine give_up_deliveries 0 int4;
   routine import_attributes 1 text;
@@ -242,6 +248,7 @@ set mdm.objects_of_kinds = '
   routine request_reindex 1 uuid text uuid;
   routine resend_deliveries 1 uuid int8 timestamptz jsonb text uuid;
   routine searchable_keys 1 uuid;
+  routine searchable_keys_for_writer 1 uuid;
   routine send_email 3 uuid _text text text text text text text timestamptz jsonb uuid;
   routine set_search_vector_function 1 regproc;
   routine settle_emails 0 _int8;

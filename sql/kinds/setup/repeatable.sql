@@ -8,6 +8,7 @@
 
 -- [common]
 \ir ../common/_input.sql
+\ir ../common/_caller.sql
 \ir ../common/_data_types.sql
 \ir ../common/_entity_types.sql
 \ir ../common/_jobs.sql
@@ -115,6 +116,9 @@
 
 -- [reindex]
 \ir ../reindex/_vectors.sql
+\ir ../reindex/_folding.sql
+\ir ../reindex/folded_vector.sql
+\ir ../reindex/folded_query.sql
 \ir ../reindex/_vector_function.sql
 \ir ../reindex/set_search_vector_function.sql
 \ir ../reindex/_walk.sql
@@ -124,6 +128,7 @@
 \ir ../reindex/reindex_step.sql
 \ir ../reindex/request_reindex.sql
 \ir ../reindex/searchable_keys.sql
+\ir ../reindex/searchable_keys_for_writer.sql
 
 -- [scan]
 \ir ../scan/_scan_job.sql
