@@ -23,6 +23,7 @@ ENTITY: Final = "tenant_id = %s and entity_type_id = %s and entity_key = %s"
 READ: Final = "select attributes from mdm.ddm_entity where " + ENTITY
 WRITE: Final = """update mdm.ddm_entity set attributes = attributes || '{"population": 1}' where """ + ENTITY
 VECTOR: Final = """jsonb_to_tsvector('simple', jsonb_build_object({}), '["string", "numeric"]')"""
+CREATE_STAGED: Final = "create table staged (import_id uuid, row_no int, entity_key text, attributes jsonb)"
 UPSERT: Final = """
     insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes, search_vector)
     select %s, %s, s.entity_key, s.attributes, {} from staged s
@@ -80,27 +81,41 @@ def run_jobs(bench: Bench, rows: int, *, random_ids: bool) -> EntityJobs:
                 import_pace = follow(conn, runner, lambda: number_of(conn, IMPORTED), rows)
             imported.cpu_seconds += import_pace.cpu_seconds
 
-        def reindex() -> Pace:
-            [(job_id,)] = conn.execute("select mdm.request_reindex(%s, %s)", (scope[0], TYPE)).fetchall()
-            with bench.runner(dsn, kinds="reindex") as runner:
-                return follow(conn, runner, lambda: number_of(conn, REBUILT.format(job_id)), rows)
-
         with _measuring(conn) as no_change:
-            no_change.cpu_seconds = reindex().cpu_seconds
+            no_change.cpu_seconds = _reindex(bench, dsn, conn, scope, rows).cpu_seconds
         with _reader_and_writer(dsn, scope, rows) as waits_before:
             Event().wait(1 if bench.quick else 5)
         conn.execute(MAKE_SEARCHABLE)
         with _measuring(conn) as reindexed, _reader_and_writer(dsn, scope, rows) as waits_meanwhile:
-            reindex_pace = reindex()
+            reindex_pace = _reindex(bench, dsn, conn, scope, rows)
             reindexed.cpu_seconds = reindex_pace.cpu_seconds
         return EntityJobs(import_pace, imported, no_change, reindex_pace, reindexed, waits_before, waits_meanwhile)
+
+
+def run_reindexes(bench: Bench, rows: int, vector_function: str | None) -> tuple[float, float]:
+    """Return the database's CPU seconds for a reindex that changes no vector, and for one that changes all."""
+    with _database(bench, random_ids=False) as (dsn, conn, scope):
+        conn.execute("select mdm.set_search_vector_function(%s)", (vector_function,))
+        conn.execute(CREATE_STAGED)
+        _stage(conn, "staged", None, rows)
+        conn.execute(sql.SQL(UPSERT).format(sql.NULL), scope)  # the trigger computes the vectors
+        settle(conn)
+        no_change = _reindex(bench, dsn, conn, scope, rows)
+        conn.execute(MAKE_SEARCHABLE)
+        return no_change.cpu_seconds, _reindex(bench, dsn, conn, scope, rows).cpu_seconds
+
+
+def _reindex(bench: Bench, dsn: str, conn: Connection, scope: Scope, rows: int) -> Pace:
+    [(job_id,)] = conn.execute("select mdm.request_reindex(%s, %s)", (scope[0], TYPE)).fetchall()
+    with bench.runner(dsn, kinds="reindex") as runner:
+        return follow(conn, runner, lambda: number_of(conn, REBUILT.format(job_id)), rows)
 
 
 def run_plain_sql(bench: Bench, rows: int, *, random_ids: bool) -> tuple[Cost, Cost]:
     """Return the cost of COPY with one upsert, and of one UPDATE of all vectors. Neither runs any code of ours."""
     with _database(bench, random_ids) as (_, conn, scope):
         conn.execute("drop trigger ddm_entity_search_vector on mdm.ddm_entity")
-        conn.execute("create table staged (import_id uuid, row_no int, entity_key text, attributes jsonb)")
+        conn.execute(CREATE_STAGED)
         with _measuring(conn) as upserted:
             upserted.cpu_seconds = _stage(conn, "staged", None, rows) + _write_vectors(conn, UPSERT, scope)
         conn.execute(MAKE_SEARCHABLE)

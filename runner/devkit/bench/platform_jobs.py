@@ -6,14 +6,15 @@ from statistics import median
 from typing import Final
 
 from endpoint import endpoint
-from entity_costs import Cost, EntityJobs, run_jobs, run_plain_sql
+from entity_costs import Cost, EntityJobs, run_jobs, run_plain_sql, run_reindexes
 from kit import Bench, durable_server
 from paces import Pace, connect, follow
 from tables import Connection, number_of, settle
 
-PARTS: Final = ("ordered-ids", "random-ids", "webhooks")
+PARTS: Final = ("ordered-ids", "random-ids", "folded", "webhooks")
 MIN_ROWS: Final = 20_000  # a tenth of it must still take several chunks
 MAX_ROWS_WITH_RANDOM_IDS: Final = 100_000
+MAX_ROWS_WITH_FOLDED_VECTORS: Final = 100_000
 SECRET: Final = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3"
 EVENTS_A_COMMIT: Final = 10
 ALLOW_LOOPBACK: Final = {"JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.1"}
@@ -33,6 +34,8 @@ def platform(bench: Bench) -> None:
             bench.times("platform", f"reindex: a {who}", waits, 50, 95, 100, of=before, limit="before")
     if "random-ids" in parts:
         _compare_with_plain_sql(bench, min(rows, MAX_ROWS_WITH_RANDOM_IDS), random_ids=True)
+    if "folded" in parts:
+        _compare_vectors(bench, min(rows, MAX_ROWS_WITH_FOLDED_VECTORS))
     if "webhooks" in parts:
         events = rows // 500 * 100  # a tenth of them must fill whole commits too
         if bench.options.against:
@@ -68,6 +71,13 @@ def _compare_with_plain_sql(bench: Bench, rows: int, *, random_ids: bool) -> Ent
     )
     report("reindex that changes nothing: WAL", 100 * no_change.wal_bytes / no_change.table_bytes, "% of table")
     return jobs
+
+
+def _compare_vectors(bench: Bench, rows: int) -> None:
+    default = run_reindexes(bench, rows, None)
+    folded = run_reindexes(bench, rows, "mdm.folded_vector")
+    for job, seconds, of in zip(("reindex that changes nothing", "reindex"), folded, default, strict=True):
+        bench.report("platform", f"{rows:,} folded vectors, {job}: database CPU", seconds, "s", of, "default vectors")
 
 
 def _report_pace(bench: Bench, job: str, items: str, large: Pace, small: Pace) -> None:
