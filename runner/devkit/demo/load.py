@@ -100,6 +100,11 @@ def load(conn: psycopg.Connection[Any], entities: Iterable[Entity]) -> Loaded:
     return Loaded(rows, written)
 
 
+def use_folded_search(conn: psycopg.Connection[Any]) -> None:
+    """Register the vectors that `mdm.folded_query` searches."""
+    conn.execute("select mdm.set_search_vector_function('mdm.folded_vector')")
+
+
 def mark_searchable(conn: psycopg.Connection[Any]) -> list[Change]:
     """Play the steward: mark the first attributes searchable, or toggle one more where that has been done."""
     changes: list[Change] = []

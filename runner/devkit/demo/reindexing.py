@@ -12,8 +12,8 @@ from devkit.demo import load, result, show
 from devkit.demo.command import drain
 from devkit.demo.data import TENANTS, Entity
 
-# A word of the searchable attributes, and one that stands deep in a list of other spellings.
-SEARCHES: Final = ("international & tokyo", "Москва")
+# A name that is stored without its umlaut, an unfinished word, and one that stands deep in a list of other spellings.
+SEARCHES: Final = ("Düsseldorf airport", "tokyo internat", "Москва")
 RUNNER: Final = ("--kinds", "reindex", "--concurrency", "4")
 WAIT_SECONDS: Final = 60.0
 
@@ -33,6 +33,7 @@ def prepare(conn: psycopg.Connection[Any], entities: Iterable[Entity]) -> list[i
     load.ensure_login(conn, load.WORKER_ROLE, "mdm_worker")
     loaded = load.load(conn, entities)
     show.loaded(loaded, len(TENANTS), monotonic() - began)
+    load.use_folded_search(conn)
     show.changes(load.mark_searchable(conn))
     job_ids = load.enqueue(conn)
     show.step("enqueue", f"{len(job_ids)} reindex jobs, one per tenant and type")

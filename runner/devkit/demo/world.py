@@ -23,7 +23,7 @@ class Check(NamedTuple):
 
 
 class Jobs(NamedTuple):
-    """What became of the jobs of a kind; the handlers ran for so many seconds in all."""
+    """What became of the jobs of a kind, and the sum of their seconds from start to end."""
 
     number: int
     outcome: str
@@ -45,8 +45,11 @@ def jobs(conn: psycopg.Connection[Any], since: datetime) -> dict[str, Jobs]:
              select j.job_kind, j.status, count(*) as jobs,
                bool_and(j.status = 'done' or j.status = 'dlq' and exists (
                  select from mdm.aa_email_log l where l.job_id = j.id and l.refused)) as good,
-               coalesce(sum(extract(epoch from j.completed_at - j.claimed_at)), 0)::float8 as seconds
+               coalesce(sum(extract(epoch from j.completed_at - r.started_at)), 0)::float8 as seconds
              from mdm.aa_job j
+             -- A reindex gives way to other jobs, and claimed_at is then only the start of its last run.
+             left join mdm.aa_job_step s on s.job_id = j.id and s.name = 'reindex'
+             cross join coalesce((s.value ->> 'started_at')::timestamptz, j.claimed_at) r (started_at)
              where j.completed_at >= %s or j.completed_at is null
              group by j.job_kind, j.status)
            select c.job_kind, sum(c.jobs)::int, string_agg(c.jobs || ' ' || c.status, ', ' order by c.status),
