@@ -65,14 +65,17 @@ as $$
       select j.id from mdm.aa_job j where j.job_kind in ('index_sync', 'gin_backfill') and j.status = 'pending'
       union all
       select j.id from mdm.aa_job j where j.job_kind in ('index_sync', 'gin_backfill') and j.status = 'running') o
-    where p_definition = (
-      select s.value ->> 'definition' from mdm.aa_job_step s where s.job_id = o.id and s.name = 'index'));
+    where mdm._old_index_form(p_definition) = (
+      select mdm._old_index_form(s.value ->> 'definition')
+      from mdm.aa_job_step s
+      where s.job_id = o.id
+        and s.name = 'index'));
 $$;
 
 -- Returns the next statements that make an index match p_definition (NULL: drop it). Errors: MJ004 a manually created
 -- index has the name, 55P03 manual build in progress.
--- An existing index counts only if it is valid and has the same definition; otherwise it is dropped first, if it is
--- ours. Ours carry a comment, so that a valid index made by hand is never dropped. The caller holds
+-- An existing index counts only if it is valid and has the same definition, in either form; otherwise it is dropped
+-- first, if it is ours. Ours carry a comment, so that a valid index made by hand is never dropped. The caller holds
 -- mdm.lock_index_builds, so an invalid index is left over from a failed build, and not one of ours in progress.
 create or replace function mdm._index_ddl(p_index_name text, p_definition text, p_is_building boolean)
 returns table (statement text, is_build boolean)
@@ -87,7 +90,8 @@ declare
   v_mark text := format('comment on index mdm.%I is %L', p_index_name, c_mark);
   v_index record;
 begin
-  select pg_catalog.pg_get_indexdef(i.indexrelid) = p_definition as fits, i.indisvalid and i.indisready as is_valid,
+  select mdm._old_index_form(pg_catalog.pg_get_indexdef(i.indexrelid)) = mdm._old_index_form(p_definition) as fits,
+    i.indisvalid and i.indisready as is_valid,
     coalesce(pg_catalog.obj_description(i.indexrelid, 'pg_class') = c_mark, false) as is_marked,
     case
       when pg_catalog.obj_description(i.indexrelid, 'pg_class') = c_mark then true
@@ -100,7 +104,7 @@ begin
     and c.relname = p_index_name
     and i.indrelid = 'mdm.ddm_entity'::regclass;
   if not found and p_definition is not null then
-    -- ANALYZE collects statistics on the expression, without which the planner would guess.
+    -- ANALYZE tells the planner how many entities the type has. Row estimates ignore a partial index's own statistics.
     return query values
       (regexp_replace(p_definition, '^CREATE INDEX ', 'create index concurrently '), true),
       (v_mark, false),

@@ -39,10 +39,40 @@ as $$
   select '''' || replace(p_text, '''', '''''') || '''';
 $$;
 
+-- Returns an index definition or build statement in the form of releases before 0.14.0, whose B-trees have only the
+-- value. Definitions are compared in this form, so that no job replaces an older index, or cancels its build.
+create or replace function mdm._old_index_form(p_definition text)
+returns text
+language sql
+immutable
+parallel safe
+as $$
+  -- Anchored at the end, because an attribute's key can contain any text.
+  select regexp_replace(p_definition, ', tenant_id, id(?=[)] WHERE [(]entity_type_id = ''[0-9a-f-]+''::uuid[)]$)', '');
+$$;
+
+-- Returns whether the event trigger of platform/ddm_entity_ddl.sql allows only the old form of an index.
+-- An upgrade without a superuser cannot replace its function. `jobrunner doctor` makes the same check.
+create or replace function mdm._has_old_ddl_trigger()
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select exists (
+    select
+    from pg_catalog.pg_event_trigger e
+    join pg_catalog.pg_proc p on p.oid = e.evtfoid
+    where e.evtname = 'mdm_refuse_other_ddl'
+      and strpos(p.prosrc, ', tenant_id, id') = 0);
+$$;
+
 -- Returns the name and definition of an attribute's index. The definition is NULL if the attribute is deleted, or
 -- neither searchable nor sortable.
 -- A searchable or sortable attribute gets an expression index on the text of its value. A sortable number is cast, or
 -- 10 would sort before 9. The definition is written as pg_get_indexdef prints it.
+-- The tenant lets a scan skip other tenants' entities without reading them, and the ID orders equal values for keyset
+-- pages. The value comes first, for queries across tenants.
 create or replace function mdm._attribute_index(
   p_entity_type_id uuid,
   p_attribute_key text,
@@ -66,10 +96,11 @@ begin
   where a.entity_type_id = p_entity_type_id
     and a.attribute_key = p_attribute_key;
   if v_attribute.searchable or v_attribute.sortable then
-    definition := format('CREATE INDEX %I ON mdm.ddm_entity USING btree ((%s)) WHERE (entity_type_id = %L::uuid)',
+    definition := format('CREATE INDEX %I ON mdm.ddm_entity USING btree ((%s)%s) WHERE (entity_type_id = %L::uuid)',
       index_name,
       case when v_attribute.sortable and v_attribute.is_number then format('(%s)::numeric', v_expression)
         else v_expression end,
+      case when not mdm._has_old_ddl_trigger() then ', tenant_id, id' end,
       p_entity_type_id);
   end if;
 end

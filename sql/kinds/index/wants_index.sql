@@ -11,7 +11,9 @@ begin
   perform mdm.require_isolation();
   v_job := mdm._index_job(p_job_id, p_lease_no);
   return coalesce(
-    regexp_replace(v_job.definition, '^CREATE INDEX ', 'create index concurrently ') = p_statement, false);
+    regexp_replace(mdm._old_index_form(v_job.definition), '^CREATE INDEX ', 'create index concurrently ')
+      = mdm._old_index_form(p_statement),
+    false);
 end
 $$;
 

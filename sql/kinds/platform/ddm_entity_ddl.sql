@@ -5,6 +5,7 @@
 -- updates them.
 -- An event trigger usually needs a superuser, and its function runs as the role that runs DDL, so the installer owns
 -- both. If it is missing, `jobrunner doctor` warns.
+-- mdm._has_old_ddl_trigger and `doctor` recognize an older function by the lack of ", tenant_id, id" in its source.
 -- The caller controls search_path until it is set below, and also how strings are parsed, so use no backslashes.
 do $do$
 begin
@@ -35,7 +36,8 @@ begin
     if tg_tag = 'CREATE INDEX'
       and current_setting('standard_conforming_strings') = 'on'
       and current_query() ~ ('^create index concurrently ([a-z0-9_]+|"([^"]|"")+") ON mdm[.]ddm_entity USING '
-        '(btree [(]+attributes ->> ''([^'']|'''')*''::text[)]+(::numeric[)]+)?|gin [(]attributes jsonb_path_ops[)]) '
+        '(btree [(]+attributes ->> ''([^'']|'''')*''::text[)]+(::numeric[)]+)?(, tenant_id, id[)])?'
+        '|gin [(]attributes jsonb_path_ops[)]) '
         'WHERE [(]entity_type_id = ''[0-9a-f-]+''::uuid[)]$')
     then
       return;

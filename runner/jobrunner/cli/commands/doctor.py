@@ -234,6 +234,10 @@ def grants(session: Session) -> Iterator[Finding]:
     if free:
         remedy = f"{migrate} once as a login that may create event triggers, usually a superuser"
         yield Finding("indexers", WARN, f"{', '.join(free)} can act as mdm_owner by a trigger on ddm_entity", remedy)
+    for (name,) in session.run(inspect.old_ddl_triggers()):
+        found = f"the event trigger {name} is outdated, so new indexes lack the tenant, and are slow for small tenants"
+        renew = "then see docs/built-in-jobs/index-builds.md#renew-old-indexes"
+        yield Finding("indexes", WARN, found, f"{migrate} once as the trigger's owner or a superuser, and {renew}")
 
 
 def isolation(session: Session) -> Iterator[Finding]:

@@ -242,6 +242,18 @@ def free_indexers() -> Call[Rows]:
     )
 
 
+def old_ddl_triggers() -> Call[Rows]:
+    """Return the event trigger that allows no tenant in an index, if an upgrade could not replace it."""
+    return Call(
+        """select e.evtname::text
+           from pg_catalog.pg_event_trigger e
+           join pg_catalog.pg_proc p on p.oid = e.evtfoid
+           where e.evtname = 'mdm_refuse_other_ddl'
+             and strpos(p.prosrc, ', tenant_id, id') = 0""",
+        list,
+    )
+
+
 def large_tables_without_retention() -> Call[Rows]:
     """Return the large stand-in tables that keep their rows forever: name, and size with a unit."""
     return Call(

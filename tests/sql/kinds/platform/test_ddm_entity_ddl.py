@@ -13,7 +13,7 @@ TYPE = "00000000-0000-0000-0000-000000000001"
 TRIGGER = "for each row execute function suppress_redundant_updates_trigger()"
 
 
-def build(expression: str = "((attributes ->> 'city'::text))") -> str:
+def build(expression: str = "((attributes ->> 'city'::text)), tenant_id, id") -> str:
     """What mdm.sync_index gives out."""
     return (
         f"create index concurrently ix_entity_attribute_city ON mdm.ddm_entity USING btree ({expression}) "
@@ -36,6 +36,13 @@ def build(expression: str = "((attributes ->> 'city'::text))") -> str:
         "create index concurrently mine on mdm.ddm_entity (entity_key)",
         build("(mdm.cut_bytes((attributes ->> 'city'::text), 9))"),
         build("((attributes ->> 'city'::text)), (mdm.cut_bytes('x'::text, 9))"),
+        build("((attributes ->> 'city'::text)), tenant_id"),
+        build("((attributes ->> 'city'::text)), tenant_id, entity_key"),
+        build("((attributes ->> 'city'::text)), tenant_id, id, entity_key"),
+        build("((attributes ->> 'city'::text)), tenant_id, id uuid_ops"),
+        build("((attributes ->> 'city'::text)), tenant_id, id) include (entity_key"),
+        build("(((attributes ->> 'city'::text), tenant_id, id))"),
+        build("tenant_id, id"),
         "set role mdm_entity_owner; create function mdm.mine() returns int language sql as 'select 1'",
         # the rows of an heir are updated with those of the table, and its checks run as whoever does that
         "create table public.mine (check (current_user <> 'mdm_owner')) inherits (mdm.ddm_entity)",
