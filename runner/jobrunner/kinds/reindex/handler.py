@@ -14,7 +14,7 @@ from jobrunner.kinds.reindex.db import ReindexChunk, reindex_chunk
 
 # A chunk locks its rows until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.15
-FIRST_ROWS: Final = 500
+FIRST_ROWS: Final = 16  # few, because each row may have long text; chunks of cheap rows soon grow
 # A transaction that holds a row usually ends soon. If it does not, the worker takes another job.
 POLL_SECONDS: Final = 0.05
 MAX_WAIT_SECONDS: Final = 2.0
