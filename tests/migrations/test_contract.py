@@ -85,6 +85,10 @@ def test_no_function_uses_a_column_that_the_contract_leaves_out(fresh_dsn, conne
         missing("plpgsql_check", "this server has no such extension")
     conn.execute("create extension plpgsql_check")
     conn.execute("drop trigger aa_webhook_endpoint_options on mdm.aa_webhook_endpoint")  # only the stand-in has it
+    conn.execute(
+        """create or replace trigger ddm_entity_type_attribute_index_sync after update on mdm.ddm_entity_type_attribute
+           for each row execute function mdm.enqueue_index_sync()"""  # without the optional column
+    )
     columns = listed(entries(conn), "columns")
     for table, needed in columns.items():
         query = "select attname from pg_attribute where attrelid = %s::regclass and attnum > 0"

@@ -30,6 +30,8 @@ a [stand-in](tables.md).
   while we are sending is kept. Set `sent_at` with a status such as `delivered`, in case our runner dies before it can.
 - `ddm_entity_type.type_key` must be [unique](../built-in-jobs/platform-recipes.md#types-for-each-tenant). A reindex,
   file import or GIN build refuses a key that several types have, with `MJ005`.
+- `ddm_entity_type_attribute` may have a column `full_text_only boolean`, for
+  [long text](../built-in-jobs/index-builds.md#long-text).
 - The privileges are those of `mdm_owner`, or of the installing login after `--no-roles`. The installer grants them if
   it may.
 - A stand-in's foreign key needs a real table with a unique `id`, and the privilege `references` for `mdm_platform`.

@@ -68,7 +68,7 @@ as $$
 $$;
 
 -- Returns the name and definition of an attribute's index. The definition is NULL if the attribute is deleted, or
--- neither searchable nor sortable.
+-- needs no index. With full_text_only, only a sortable attribute needs an index.
 -- A searchable or sortable attribute gets an expression index on the text of its value. A sortable number is cast, or
 -- 10 would sort before 9. The definition is written as pg_get_indexdef prints it.
 -- The tenant lets a scan skip other tenants' entities without reading them, and the ID orders equal values for keyset
@@ -90,12 +90,18 @@ declare
   v_expression text := format('(attributes ->> %s::text)', mdm._index_literal(p_attribute_key));
 begin
   index_name := mdm._attribute_index_name(p_entity_type_id, p_attribute_key);
-  select a.searchable, a.sortable, mdm._conversion_of(a.data_type::text) in ('number', 'integer') as is_number
+  -- full_text_only is unqualified on purpose: where the table has no such column, it refers to the outer row. to_jsonb
+  -- accepts a platform's column of any type.
+  select f.*
   into v_attribute
-  from mdm.ddm_entity_type_attribute a
-  where a.entity_type_id = p_entity_type_id
-    and a.attribute_key = p_attribute_key;
-  if v_attribute.searchable or v_attribute.sortable then
+  from (select false) absent (full_text_only)
+  cross join lateral (
+    select a.searchable, a.sortable, to_jsonb(full_text_only) = 'true' as is_full_text_only,
+      mdm._conversion_of(a.data_type::text) in ('number', 'integer') as is_number
+    from mdm.ddm_entity_type_attribute a
+    where a.entity_type_id = p_entity_type_id
+      and a.attribute_key = p_attribute_key) f;
+  if v_attribute.sortable or (v_attribute.searchable and v_attribute.is_full_text_only is not true) then
     definition := format('CREATE INDEX %I ON mdm.ddm_entity USING btree ((%s)%s) WHERE (entity_type_id = %L::uuid)',
       index_name,
       case when v_attribute.sortable and v_attribute.is_number then format('(%s)::numeric', v_expression)

@@ -10,8 +10,11 @@ as $$
 declare
   v_is_moved boolean := tg_op = 'UPDATE'
     and (old.entity_type_id, old.attribute_key) is distinct from (new.entity_type_id, new.attribute_key);
-  v_had_index boolean := tg_op <> 'INSERT' and (old.searchable or old.sortable);
-  v_wants_index boolean := tg_op <> 'DELETE' and (new.searchable or new.sortable);
+  -- A platform's table may lack full_text_only.
+  v_had_index boolean := tg_op <> 'INSERT'
+    and (old.sortable or (old.searchable and not to_jsonb(old) @> '{"full_text_only": true}'));
+  v_wants_index boolean := tg_op <> 'DELETE'
+    and (new.sortable or (new.searchable and not to_jsonb(new) @> '{"full_text_only": true}'));
   -- The job needs no tenant, but a tenant-bound login may enqueue only for its own.
   v_tenant_id uuid := (mdm.bound_tenants())[1];
 begin
@@ -26,7 +29,7 @@ begin
   if tg_op = 'INSERT' and v_wants_index
     or tg_op = 'UPDATE' and (
       v_is_moved and v_wants_index
-      or (old.searchable, old.sortable) is distinct from (new.searchable, new.sortable)
+      or (old.searchable, old.sortable, v_had_index) is distinct from (new.searchable, new.sortable, v_wants_index)
       or old.data_type is distinct from new.data_type and v_wants_index)
   then
     perform mdm.enqueue_job('index_sync',

@@ -11,3 +11,4 @@
 \ir ../migrations/kinds_0010_ordered_ids.sql
 \ir ../migrations/kinds_0011_endpoint_options.sql
 \ir ../migrations/kinds_0012_email_attachments.sql
+\ir ../migrations/kinds_0013_full_text_only.sql

@@ -90,6 +90,7 @@ set mdm.objects_of_kinds = '
   routine _has_begun_build 1 text;
   routine _has_more_entities 3 uuid uuid int8;
   routine _has_new_events 1 timestamptz;
+  routine _has_old_ddl_trigger 0;
   routine _has_stem_index 0;
   routine _held_results 3 int8 int8 jsonb;
   routine _holds_lease 2 int8 int8;
@@ -122,6 +123,7 @@ set mdm.objects_of_kinds = '
   routine _match_spellings 3 aa_import uuid text;
   routine _next_delivery_at 0;
   routine _next_import_rows 2 aa_import int4;
+  routine _old_index_form 1 text;
   routine _open_imports 1 uuid;
   routine _open_payloads 1 text;
   routine _outbox_dispatch_warnings 0;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from hashlib import sha256
 from typing import Any
 from uuid import UUID
 
@@ -12,6 +13,8 @@ from psycopg.types.json import Jsonb
 from factories.jobs import Row, call, rows, value
 
 Connection = psycopg.Connection[Any]
+# 4,000 characters that do not compress, and so do not fit a B-tree.
+LONG_TEXT = "".join(f"w{sha256(str(n).encode()).hexdigest()[:8]} " for n in range(400))
 
 
 def make_type(

@@ -9,7 +9,7 @@ import psycopg
 from jobrunner.errors import WRONG_STATE, RetryLater, Snooze
 from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.environ import read_settings
-from jobrunner.kinds.errors import message_with_hint, no_retry_for_bad_input, refuse
+from jobrunner.kinds.errors import message_of, message_with_hint, no_retry_for_bad_input, refuse
 from jobrunner.kinds.index.db import IndexStep, blocking_pids, fail_index, sync_index, wants_index
 from jobrunner.kinds.index.ddl import DSN, GRANT, Ddl, DdlSettings, check_ddl, ddl_session
 
@@ -23,6 +23,10 @@ BLOCKED_SECONDS: Final = 5.0
 # Drop a leftover, build, check: it takes more rounds only when a steward changes the attribute meanwhile.
 MAX_ROUNDS: Final = 20
 MAX_ROUNDS_SECONDS: Final = 60.0
+LONG_VALUE_REMEDY: Final = (
+    "A value is too long for a B-tree. Shorten it, or set the attribute's full_text_only and leave sortable off. "
+    "See docs/built-in-jobs/index-builds.md#long-text"
+)
 
 
 class _NotWanted(Exception):
@@ -151,6 +155,8 @@ def _after_error(job: Job, ctx: Context, ddl: Ddl, error: psycopg.Error, blocker
     if isinstance(error, psycopg.errors.DeadlockDetected):
         # the other build is no fault of this one, so it costs no attempt
         raise Snooze(TABLE_HELD_SECONDS, "deadlock with another index build") from error
+    if job.job_kind == "index_sync" and isinstance(error, psycopg.errors.ProgramLimitExceeded):
+        error = psycopg.errors.ProgramLimitExceeded(f"{message_of(error)}. {LONG_VALUE_REMEDY}")
     try:
         with ctx.chunk() as chunk:
             fail_index(chunk.connection, job, str(error).splitlines()[0])

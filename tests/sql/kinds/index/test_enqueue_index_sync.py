@@ -63,6 +63,12 @@ def test_data_type_matters_where_there_is_an_index(conn: Connection, thing: UUID
     assert jobs_of(conn) == [("index_sync", thing, "name")]
 
 
+def test_full_text_only_enqueues_where_it_changes_the_index(conn: Connection, thing: UUID) -> None:
+    for flag, jobs in (None, 0), (True, 1), (True, 0), (None, 1), (False, 0):
+        conn.execute("update mdm.ddm_entity_type_attribute set full_text_only = %s", (flag,))
+        assert jobs_of(conn) == [("index_sync", thing, "name")] * jobs
+
+
 def test_rename_gives_the_old_and_the_new_key_a_job(conn: Connection, thing: UUID) -> None:
     conn.execute("update mdm.ddm_entity_type_attribute set attribute_key = 'title' where attribute_key = 'name'")
     assert jobs_of(conn) == [("index_sync", thing, "name"), ("index_sync", thing, "title")]
