@@ -19,6 +19,7 @@ from devkit.demo.postbox import Postbox, postbox
 from doclogins import INSTALLER, as_login
 from docpages import Session, blocks
 from factories.attachments import running_clamd
+from factories.entities import LONG_TEXT
 from factories.jobs import Connection, make_due, rows, value, violations
 from jobrunner import schema
 from jobrunner.errors import SchemaError
@@ -338,6 +339,27 @@ def gin_index_moves_to_a_key_with_the_tenant(platform, folder):
     assert new != old
 
 
+def text_attributes_lose_their_index_and_can_be_long(platform, folder):
+    owner = platform.dsn("platform")
+    built = "select substring(indexname from 'memo_[a-z]+') from pg_indexes where indexname ~ 'memo_' order by 1"
+    platform.execute(
+        owner,
+        """insert into mdm.ddm_entity_type_attribute (entity_type_id, attribute_key, data_type, searchable)
+           values (md5('city')::uuid, 'memo_long', 'text', true), (md5('city')::uuid, 'memo_short', 'string', true)""",
+    )
+    platform.drain("index_sync")
+    save = f"""update mdm.ddm_entity set attributes = attributes || '{{"memo_long": "{LONG_TEXT}"}}'"""
+    with pytest.raises(psycopg.errors.ProgramLimitExceeded):
+        platform.execute(platform.app_dsn(), save)
+    follow(platform, folder, recipes("Long text attributes"))
+    platform.drain("index_sync")
+    assert platform.column(built) == ["memo_short"]
+    platform.execute(platform.app_dsn(), save)
+    platform.execute(owner, "update mdm.ddm_entity_type_attribute set data_type = 'text' where attribute_key ~ 'memo'")
+    platform.drain("index_sync")
+    assert platform.column(built) == []
+
+
 def test_guide_leads_to_a_working_system_and_nothing_of_the_platform_is_lost(platform, tmp_path):
     install(platform, tmp_path, SETUP)
     register_search_vectors(platform)
@@ -355,6 +377,7 @@ def test_guide_leads_to_a_working_system_and_nothing_of_the_platform_is_lost(pla
     assert platform.contents() == contents
     jobs_wait_for_a_policy_that_was_dropped(platform)
     gin_index_moves_to_a_key_with_the_tenant(platform, tmp_path)
+    text_attributes_lose_their_index_and_can_be_long(platform, tmp_path)
 
     objects, contents = set(platform.conn.execute(OBJECTS)), platform.contents()
     follow(platform, tmp_path, [BEFORE_UNINSTALLING])
