@@ -11,7 +11,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 class Need(NamedTuple):
     """What a handler needs of its runner (see `needs`)."""
 
-    variable: str
+    variable: str  # empty if there is only a check
     value: str
     check: Callable[[Mapping[str, str]], object]
 

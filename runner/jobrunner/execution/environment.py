@@ -25,7 +25,7 @@ def _is_able(kind: str, handler: Handler, environ: Mapping[str, str], named: boo
     need = traits_of(handler).needs
     if not isinstance(need, Need):
         return True
-    if not environ.get(need.variable, "").strip():
+    if need.variable and not environ.get(need.variable, "").strip():
         text = f"kind {kind} cannot run here: {need.variable} is not set: set it to {need.value}"
         if named:
             raise UsageError(text)

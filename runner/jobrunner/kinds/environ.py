@@ -16,6 +16,8 @@ from jobrunner.util.durations import parse_duration
 T = TypeVar("T")
 
 SNOOZE_SECONDS: Final = 60.0
+TRUE: Final = ("true", "yes", "on", "1")
+FALSE: Final = ("false", "no", "off", "0")
 
 
 def read_settings(read: Callable[[Mapping[str, str]], T]) -> T:
@@ -37,6 +39,14 @@ def required(environ: Mapping[str, str], name: str, what: str) -> str:
     if not value:
         raise UsageError(f"{name} is not set: set it to {what}")
     return value
+
+
+def flag(environ: Mapping[str, str], name: str) -> bool:
+    """Return a variable as true or false, or raise UsageError. It is false if it is not set."""
+    text = optional(environ, name) or "false"
+    if text.lower() not in (*TRUE, *FALSE):
+        raise UsageError(f"{name} is {text!r}: set it to true or false")
+    return text.lower() in TRUE
 
 
 def number(environ: Mapping[str, str], name: str, default: float) -> float:

@@ -61,41 +61,17 @@ class _RecordingProtocol(ResponseHandler):
         super().data_received(data)
 
 
-class Connector(TCPConnector):
-    """Connects to the addresses that `guard` allows. There is no guard for connections to the operator's proxy."""
+class IdleConnections:
+    """Limits the idle connections of all connectors that share it."""
 
-    def __init__(self, guard: Guard | None, tls: ssl.SSLContext) -> None:
-        super().__init__(resolver=guard, socket_factory=self._open_socket, ssl=tls, limit=0, use_dns_cache=False)
-        self._factory: Any = partial(_RecordingProtocol, loop=self._loop)
-        self._guard = guard
-        self._used = WeakSet[ResponseHandler]()
+    def __init__(self) -> None:
         self._idle: set[ResponseHandler] = set()
 
-    async def connect(self, *args: Any, **kwargs: Any) -> Connection:
-        """Return a connection that records its response in the current Exchange."""
-        connection = await self._connect_clean(*args, **kwargs)
-        protocol = connection.protocol
-        exchange = current_exchange.get()
-        exchange.protocol = protocol
-        exchange.is_reused = protocol in self._used
-        if isinstance(protocol, _RecordingProtocol):
-            protocol.received = exchange.received
-        if protocol is not None:
-            self._used.add(protocol)
-            self._idle.discard(protocol)
-            connection.add_callback(partial(self._keep, protocol))
-        return connection
+    def take(self, protocol: ResponseHandler) -> None:
+        """Count a connection as busy."""
+        self._idle.discard(protocol)
 
-    async def _connect_clean(self, *args: Any, **kwargs: Any) -> Connection:
-        """Return a connection that received nothing while it was idle: that would be read as the next response."""
-        while True:
-            connection = await super().connect(*args, **kwargs)
-            protocol = connection.protocol
-            if protocol is None or protocol not in self._used or not protocol.should_close:
-                return connection
-            connection.close()
-
-    def _keep(self, protocol: ResponseHandler) -> None:
+    def keep(self, protocol: ResponseHandler) -> None:
         """Count a released connection as idle. If there are too many, close one at random.
 
         When endpoints get their posts in turn, the one that has been idle longest is exactly the one needed next.
@@ -110,11 +86,46 @@ class Connector(TCPConnector):
             self._idle.remove(surplus)
             surplus.abort()  # close() would hold the descriptor until the endpoint confirms the end of TLS
 
+
+class Connector(TCPConnector):
+    """Connects to the addresses that `guard` allows. There is no guard for connections to the operator's proxy."""
+
+    def __init__(self, guard: Guard | None, tls: ssl.SSLContext, idle: IdleConnections) -> None:
+        super().__init__(resolver=guard, socket_factory=self._open_socket, ssl=tls, limit=0, use_dns_cache=False)
+        self._factory: Any = partial(_RecordingProtocol, loop=self._loop)
+        self._guard = guard
+        self._used = WeakSet[ResponseHandler]()
+        self._idle = idle
+
+    async def connect(self, *args: Any, **kwargs: Any) -> Connection:
+        """Return a connection that records its response in the current Exchange."""
+        connection = await self._connect_clean(*args, **kwargs)
+        protocol = connection.protocol
+        exchange = current_exchange.get()
+        exchange.protocol = protocol
+        exchange.is_reused = protocol in self._used
+        if isinstance(protocol, _RecordingProtocol):
+            protocol.received = exchange.received
+        if protocol is not None:
+            self._used.add(protocol)
+            self._idle.take(protocol)
+            connection.add_callback(partial(self._idle.keep, protocol))
+        return connection
+
+    async def _connect_clean(self, *args: Any, **kwargs: Any) -> Connection:
+        """Return a connection that received nothing while it was idle: that would be read as the next response."""
+        while True:
+            connection = await super().connect(*args, **kwargs)
+            protocol = connection.protocol
+            if protocol is None or protocol not in self._used or not protocol.should_close:
+                return connection
+            connection.close()
+
     def _open_socket(self, info: AddrInfoType) -> socket.socket:
         """Check the address here too, because aiohttp skips the resolver for a URL with an IP address."""
         family, kind, protocol, _, address = info
         if self._guard is not None:
-            self._guard.check(address[0], [address[0]])
+            self._guard.check_connection(address[0])
         return _BoundedSocket(family, kind, protocol)
 
 

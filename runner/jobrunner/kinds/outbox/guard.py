@@ -42,11 +42,16 @@ def resolve(host: str, port: int) -> list[str]:
 
 def is_allowed(text: str, allowed: Networks) -> bool:
     """Return whether an address is public, or in one of the allowed networks."""
+    if _is_within(text, allowed):
+        return True
+    address = _inner(ip_address(text.partition("%")[0]))
+    return (address.version == 4 or address in PUBLIC_IPV6) and not any(address in network for network in NOT_PUBLIC)
+
+
+def _is_within(text: str, networks: Networks) -> bool:
     given = ip_address(text.partition("%")[0])
     address = _inner(given)
-    if any(given in network or address in network for network in allowed):
-        return True
-    return (address.version == 4 or address in PUBLIC_IPV6) and not any(address in network for network in NOT_PUBLIC)
+    return any(given in network or address in network for network in networks)
 
 
 def _inner(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
@@ -62,11 +67,16 @@ class ConnectError(OSError):
     """There is no connection, or it would lead to an address that is not allowed."""
 
 
-class Guard(AbstractResolver):
-    """A resolver that returns allowed addresses only."""
+class UnknownName(ConnectError):
+    """The name has no address here. A proxy may know one."""
 
-    def __init__(self, allowed: Networks, resolve: Resolve = resolve) -> None:
+
+class Guard(AbstractResolver):
+    """A resolver that returns allowed addresses only. With a proxy, `direct` has the networks that bypass it."""
+
+    def __init__(self, allowed: Networks, resolve: Resolve = resolve, direct: Networks | None = None) -> None:
         self._allowed = tuple(allowed)
+        self._direct = None if direct is None else tuple(direct)
         self._resolve = resolve
         # of its own: a name server that does not answer must not hold up what others do in threads
         self._threads = ThreadPoolExecutor(RESOLVERS, thread_name_prefix="resolve")
@@ -75,6 +85,8 @@ class Guard(AbstractResolver):
         """Return all addresses of a name; raises ConnectError if any of them is not allowed."""
         try:
             addresses = await asyncio.get_running_loop().run_in_executor(self._threads, self._resolve, host, port)
+        except socket.gaierror as error:
+            raise UnknownName(f"cannot resolve {host}: {error}") from error
         except (OSError, UnicodeError) as error:
             raise ConnectError(f"cannot resolve {host}: {error}") from error
         self.check(host, addresses)
@@ -94,6 +106,19 @@ class Guard(AbstractResolver):
         """Raise ConnectError unless all addresses of a host are allowed."""
         if not all(is_allowed(address, self._allowed) for address in addresses):
             raise ConnectError(f"{host} is not a public address")
+
+    def is_direct(self, address: str) -> bool:
+        """Return whether an address is reached without a proxy."""
+        return self._direct is None or _is_within(address, self._direct)
+
+    def check_connection(self, address: str) -> None:
+        """Raise ConnectError unless the runner itself may connect to an address.
+
+        A name may have changed its address since the lookup that let it bypass the proxy.
+        """
+        self.check(address, [address])
+        if not self.is_direct(address):
+            raise ConnectError(f"{address} may be reached only through the proxy")
 
     async def close(self) -> None:
         """Stop the lookup threads."""

@@ -15,8 +15,9 @@ import certifi
 from aiohttp.http import HttpProcessingError
 
 from jobrunner.errors import UsageError
-from jobrunner.kinds.outbox.connector import Connector, Exchange, current_exchange
+from jobrunner.kinds.outbox.connector import Connector, Exchange, IdleConnections, current_exchange
 from jobrunner.kinds.outbox.guard import Guard, Resolve, resolve
+from jobrunner.kinds.outbox.proxy import choose_proxy
 from jobrunner.kinds.outbox.target import Target, parse_target
 from jobrunner.kinds.outbox.webhook import Answer, WebhookSettings, retry_after_seconds, signed
 
@@ -40,10 +41,13 @@ class HttpPoster:
 
     def __init__(self, settings: WebhookSettings, resolve: Resolve = resolve) -> None:
         self._settings = settings
-        self._guard = Guard(settings.allowed, resolve)
-        self._session = _shared_session(None if settings.proxy else self._guard, _tls(settings.ca_file))
-        # Outlive the poster: the garbage collector would otherwise destroy the session before the loop can close it.
-        weakref.finalize(self, lambda session: None, self._session)
+        self._guard = Guard(settings.allowed, resolve, direct=settings.no_proxy if settings.proxy else None)
+        tls = _tls(settings.ca_file)
+        idle = IdleConnections()
+        self._direct_session = _shared_session(self._guard, tls, idle)
+        self._proxy_session = _shared_session(None, tls, idle)
+        # Outlive the poster: the garbage collector would otherwise destroy a session before the loop can close it.
+        weakref.finalize(self, lambda *sessions: None, self._direct_session, self._proxy_session)
 
     async def post(
         self, url: str, secret: str, webhook_id: str, body: str, endpoint_headers: Mapping[str, str] | None = None
@@ -72,12 +76,10 @@ class HttpPoster:
         Repeat the request if a kept connection gives no status: the endpoint had just closed it, or was still sending
         surplus bytes of the previous response.
         """
-        session = await anext(self._session)
         url = target.url
         headers = target.headers | headers
-        proxy = self._settings.proxy
-        if proxy:
-            await self._guard.resolve(url.raw_host or "")
+        proxy = await choose_proxy(url.raw_host or "", self._settings, self._guard)
+        session = await anext(self._proxy_session if proxy else self._direct_session)
         while True:
             exchange = Exchange()
             current_exchange.set(exchange)
@@ -104,10 +106,12 @@ class HttpPoster:
         return f"{type(error).__name__}: {error}"
 
 
-async def _shared_session(guard: Guard | None, tls: ssl.SSLContext) -> AsyncGenerator[aiohttp.ClientSession, None]:
+async def _shared_session(
+    guard: Guard | None, tls: ssl.SSLContext, idle: IdleConnections
+) -> AsyncGenerator[aiohttp.ClientSession, None]:
     """Yield one session again and again. An event loop closes its generators when it ends, and so the session."""
     async with aiohttp.ClientSession(
-        connector=Connector(guard, tls),
+        connector=Connector(guard, tls, idle),
         cookie_jar=aiohttp.DummyCookieJar(),
         timeout=aiohttp.ClientTimeout(),
         headers={"accept-encoding": "identity", "user-agent": "mdm-jobs"},

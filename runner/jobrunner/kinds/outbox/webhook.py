@@ -14,7 +14,10 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final, NamedTuple, Protocol
 
 from jobrunner.errors import UsageError
-from jobrunner.kinds.environ import number, optional
+from jobrunner.kinds.environ import flag, number, optional
+
+NO_PROXY: Final = "JOBRUNNER_WEBHOOK_NO_PROXY"
+PROXY_RESOLVES: Final = "JOBRUNNER_WEBHOOK_PROXY_RESOLVES"
 
 MAX_RETRY_AFTER_SECONDS: Final = 86_400.0
 
@@ -50,6 +53,8 @@ class WebhookSettings:
     allowed: tuple[IPv4Network | IPv6Network, ...]
     ca_file: str | None = None
     proxy: str | None = field(default=None, repr=False)
+    no_proxy: tuple[IPv4Network | IPv6Network, ...] = ()
+    proxy_resolves: bool = False
 
     @classmethod
     def from_environ(cls, environ: Mapping[str, str]) -> WebhookSettings:
@@ -63,10 +68,21 @@ class WebhookSettings:
         return cls(
             timeout_seconds=min(number(environ, "JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS", 15.0), 3600.0),
             per_endpoint=int(per_endpoint),
-            allowed=_networks(environ.get("JOBRUNNER_WEBHOOK_ALLOW", "")),
+            allowed=_networks(environ, "JOBRUNNER_WEBHOOK_ALLOW"),
             ca_file=optional(environ, "JOBRUNNER_WEBHOOK_CA_FILE"),
             proxy=proxy,
+            no_proxy=_networks(environ, NO_PROXY),
+            proxy_resolves=flag(environ, PROXY_RESOLVES),
         )
+
+
+def check_proxy_rules(environ: Mapping[str, str]) -> None:
+    """At a runner's start, raise UsageError if NO_PROXY or PROXY_RESOLVES is invalid.
+
+    A mistake in another variable only postpones the webhooks. Such runners exist, and must keep serving other kinds.
+    """
+    _networks(environ, NO_PROXY)
+    flag(environ, PROXY_RESOLVES)
 
 
 def retry_after_seconds(header: str, now: float) -> float | None:
@@ -106,9 +122,9 @@ def _decode_secret(secret: str) -> bytes:
     return base64.b64decode(digits + "=" * (-len(digits) % 4), validate=True)
 
 
-def _networks(text: str) -> tuple[IPv4Network | IPv6Network, ...]:
+def _networks(environ: Mapping[str, str], name: str) -> tuple[IPv4Network | IPv6Network, ...]:
     """Parse comma-separated networks, for instance 10.1.0.0/16,127.0.0.1."""
     try:
-        return tuple(ip_network(one.strip()) for one in text.split(",") if one.strip())
+        return tuple(ip_network(one.strip()) for one in environ.get(name, "").split(",") if one.strip())
     except ValueError as error:
-        raise UsageError(f"JOBRUNNER_WEBHOOK_ALLOW must be networks, for instance 10.1.0.0/16: {error}") from None
+        raise UsageError(f"{name} must be networks such as 10.1.0.0/16, not host names: {error}") from None

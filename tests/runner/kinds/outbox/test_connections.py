@@ -1,6 +1,7 @@
 """Which connections the poster keeps."""
 
 import asyncio
+import socket
 from contextlib import AsyncExitStack
 from ipaddress import ip_network
 
@@ -77,6 +78,29 @@ def test_idle_connections_beyond_the_limit_are_closed():
                 await endpoints.post(url)
             assert endpoints.opened == len(urls)
             await endpoints.post(closed[0])
+
+    asyncio.run(run())
+
+
+def test_direct_and_proxied_connections_share_the_limit_of_idle_ones():
+    def resolve(host, port):
+        if host != "127.0.0.1":
+            raise socket.gaierror("unknown name")
+        return [host]
+
+    async def run():
+        async with asyncio.timeout(60), Endpoints() as endpoints:
+            proxy = await endpoints.add()
+            allowed = (ip_network("127.0.0.1"),)
+            settings = WebhookSettings(30.0, 8, allowed, proxy=proxy, no_proxy=allowed, proxy_resolves=True)
+            endpoints.poster = HttpPoster(settings, resolve)
+            for number in range(MAX_IDLE):
+                url = await endpoints.add()
+                await endpoints.post(url)
+                await endpoints.post(url.replace("127.0.0.1", f"outside{number}.example"))
+            assert endpoints.opened == 2 * MAX_IDLE
+            for _ in range(MAX_IDLE):
+                await endpoints.closed.get()
 
     asyncio.run(run())
 
