@@ -98,7 +98,10 @@ class SmtpSettings:
 
 @lru_cache(maxsize=1)
 def _load_authorities(ca_file: str | None, _content: bytes) -> ssl.SSLContext:
-    return ssl.create_default_context(cafile=ca_file)
+    context = ssl.create_default_context(cafile=ca_file)
+    if ca_file:
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13's default refuses many companies' authorities
+    return context
 
 
 def check_smtp(environ: Mapping[str, str]) -> None:

@@ -127,6 +127,7 @@ def _tls(ca_file: str | None) -> ssl.SSLContext:
     context = ssl.create_default_context()
     context.load_verify_locations(certifi.where())
     if ca_file:
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13's default refuses many companies' authorities
         try:
             context.load_verify_locations(ca_file)
         except OSError as error:
