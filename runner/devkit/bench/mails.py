@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import ssl
 import subprocess
 import sys
@@ -26,6 +27,7 @@ DATABASE_ROUND_TRIP_SECONDS: Final = 0.001
 TEXT: Final = "Dear reader, here is what has happened in May.\n" * 40
 LIMIT: Final = "smtplib on kept connections"
 OURS: Final = "jobrunner"
+LIMIT_SETTINGS: Final = ("max_running", "max_running_per_tenant")
 NEWSLETTER: Final = """
     select count(mdm.enqueue_email(t.id, jsonb_build_object(
       'to', jsonb_build_array(n || '@example.org'), 'subject', 'News', 'text', %s::text,
@@ -46,17 +48,21 @@ class Sent(NamedTuple):
 
 
 def mail(bench: Bench) -> None:
-    """Let each sender take its turn, with few workers and with many."""
+    """Let each sender take its turn, with few workers and with many. With few, runners also work under limits."""
     seconds = 60 * (bench.options.minutes or (0.02 if bench.quick else 0.2))
     folder = bench.server.base / "mail"
     _make_certificates(folder)
     senders: dict[str, Sender] = {LIMIT: partial(_client, bench, [sys.executable, str(DRIVERS / "bare_smtplib.py")])}
     if is_usable(bench, NODEMAILER):
         senders[NODEMAILER.name] = partial(_client, bench, [interpreter(NODEMAILER), str(DRIVERS / NODEMAILER.driver)])
+    limited: dict[str, Sender] = {}
     for commit in (*bench.options.against, ""):
-        senders[commit or OURS] = partial(_runner, bench, commit, seconds)
+        senders[commit or OURS] = partial(_runner, bench, commit, seconds, None)
+        for setting in LIMIT_SETTINGS:
+            limited[f"{commit or OURS} under {setting}"] = partial(_runner, bench, commit, seconds, setting)
     for workers in WORKERS:
-        turns = {name: partial(_measure, sender, workers, seconds, folder) for name, sender in senders.items()}
+        chosen = senders | limited if workers == min(WORKERS) else senders
+        turns = {name: partial(_measure, sender, workers, seconds, folder) for name, sender in chosen.items()}
         results = bench.alternate(turns)
         rates = {name: [run.per_second for run in runs] for name, runs in results.items()}
         for name, runs in results.items():
@@ -113,11 +119,13 @@ def _client(
 
 @contextmanager
 def _runner(
-    bench: Bench, commit: str, seconds: float, workers: int, environ: Mapping[str, str]
+    bench: Bench, commit: str, seconds: float, limit_setting: str | None, workers: int, environ: Mapping[str, str]
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """Start a runner on more mails than the server could accept in the time."""
+    """Start a runner on more mails than the server could accept in the time. A limit equals its workers."""
     with bench.database(commit) as dsn, connect(dsn) as conn, delay_proxy(bench, DATABASE_ROUND_TRIP_SECONDS) as proxy:
         conn.execute("select mdm.create_tenant(gen_random_uuid(), 'Acme')")
+        if limit_setting:
+            conn.execute("select mdm.set_job_kind('email_send', %s)", [json.dumps({limit_setting: workers})])
         conn.execute(NEWSLETTER, (TEXT, workers * (int(seconds / ACCEPT_SECONDS) + 5)))
         settle(conn)
         distant = proxy.dsn(conn.info.dbname)
