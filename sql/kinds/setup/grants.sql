@@ -6,6 +6,7 @@ grant execute on function
   mdm.send_email(uuid, text[], text, text, text, text, text, text, timestamptz, jsonb, uuid)
 to mdm_producer, mdm_worker, mdm_admin;
 grant execute on function
+  mdm.has_one_email_runner(),
   mdm.mark_email(bigint, bigint, text, text, text, text),
   mdm.record_email_sent(bigint, bigint, text, text),
   mdm.record_email(bigint, bigint, text, text, text)

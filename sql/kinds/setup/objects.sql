@@ -223,6 +223,7 @@ set mdm.objects_of_kinds = '
   routine folded_vector 2 ddm_entity _text;
   routine forget_progress 1 _int8;
   routine give_up_deliveries 0 int4;
+  routine has_one_email_runner 0;
   routine import_attributes 1 text;
   routine import_blocker 2 int8 int8;
   routine import_chunk 2 int8 int8 int4 text;

@@ -22,6 +22,7 @@
 \ir ../email/_payload.sql
 \ir ../email/enqueue_email.sql
 \ir ../email/send_email.sql
+\ir ../email/has_one_email_runner.sql
 \ir ../email/mark_email.sql
 \ir ../email/record_email.sql
 \ir ../email/record_email_sent.sql

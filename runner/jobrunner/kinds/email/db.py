@@ -15,6 +15,7 @@ class EmailMark(NamedTuple):
 
     decision: str
     message_id: str
+    is_only_runner: bool = False  # it comes with the mark to save a round trip
 
 
 def mark_email(
@@ -22,7 +23,7 @@ def mark_email(
 ) -> EmailMark:
     """Mark one recipient as `sending`, and return the Message-ID. It is the same in every run of the job."""
     [mark] = conn.cursor(row_factory=args_row(EmailMark)).execute(
-        "select decision, message_id from mdm.mark_email(%s, %s, %s, %s, %s, %s)",
+        "select decision, message_id, mdm.has_one_email_runner() from mdm.mark_email(%s, %s, %s, %s, %s, %s)",
         (job.id, job.lease_no, recipient, subject, provider, domain),
     )
     return mark

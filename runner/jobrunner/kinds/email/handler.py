@@ -6,25 +6,24 @@ from collections import deque
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from email.utils import format_datetime
-from functools import partial
 from typing import Final
 
 from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.email.db import EmailMark, mark_email, record_email, record_email_sent
 from jobrunner.kinds.email.headers import header
+from jobrunner.kinds.email.keeping import KeepRule
 from jobrunner.kinds.email.mail import (
     LoginRefused,
     Mail,
     MailRefused,
-    MailSession,
     MailUnavailable,
     NoSession,
     ProviderRefused,
     StaleSession,
 )
 from jobrunner.kinds.email.message import compose
-from jobrunner.kinds.email.sessions import session_pool
+from jobrunner.kinds.email.sessions import Loan, session_pool
 from jobrunner.kinds.email.settings import HOST, HOST_VALUE, SmtpSettings, check_smtp
 from jobrunner.kinds.environ import read_settings
 
@@ -67,7 +66,7 @@ def email_send(job: Job, ctx: Context) -> None:
     settings = read_settings(SmtpSettings.from_environ)
     mails = deque(compose(job.payload, settings.sender, settings.allowed_senders))
     pool = session_pool(settings.host, settings.port)
-    has_backlog = partial(_has_backlog, ctx)
+    keep_rule = KeepRule(ctx)
     may_reuse = True
     tally = Tally()
     while mails:
@@ -75,15 +74,17 @@ def email_send(job: Job, ctx: Context) -> None:
         try:
             with (
                 pool.slot(job.releases, ctx.logger.warning),
-                pool.session(settings, len(mails), may_reuse=may_reuse, has_backlog=has_backlog) as session,
+                pool.session(settings, len(mails), may_reuse=may_reuse, may_keep=keep_rule.may_keep) as loan,
             ):
                 if not tally.answered:
                     ctx.give_way()  # the first call only tells the runner that the preparation is over
-                while mails:
+                while mails and loan.session.mails_left > 0:
                     # After a refusal, the next run would repeat that mail without a delay.
                     if tally.answered and not (tally.again or tally.given_up):
                         ctx.give_way()
-                    _one(job, ctx, session, mails[0], settings.sender.domain, tally, is_last=len(mails) == 1)
+                    mark = _mark(job, ctx, mails[0], settings.sender.domain)
+                    keep_rule.is_only_runner = mark.is_only_runner
+                    _one(job, ctx, loan, mails[0], mark, tally, is_last=len(mails) == 1)
                     mails.popleft()
         except StaleSession:
             may_reuse = False
@@ -99,21 +100,15 @@ def email_send(job: Job, ctx: Context) -> None:
     tally.end(job)
 
 
-def _has_backlog(ctx: Context) -> bool:
-    """Only a runner's context knows. It says no under `max_running`, which would not count a kept session."""
-    return bool(getattr(ctx, "has_backlog", False))
-
-
-def _one(job: Job, ctx: Context, session: MailSession, mail: Mail, domain: str, tally: Tally, *, is_last: bool) -> None:
+def _one(job: Job, ctx: Context, loan: Loan, mail: Mail, mark: EmailMark, tally: Tally, *, is_last: bool) -> None:
     """Serve one recipient. MailUnknown leaves the mark as it is, for the next run to find."""
-    mark = _mark(job, ctx, mail, domain)
     if mark.decision in ("refused", "unknown"):
         tally.given_up.append(f"{mail.recipient}: {mark.decision}, see the email log")
     if mark.decision != "send":
         return
     stamp = header("Message-ID", mark.message_id) + header("Date", format_datetime(datetime.now(UTC)))
     try:
-        reply = session.send(replace(mail, pieces=(stamp, *mail.pieces)))
+        reply = loan.send(replace(mail, pieces=(stamp, *mail.pieces)))
     except MailRefused as error:
         tally.provider_failed |= isinstance(error, ProviderRefused)
         (tally.given_up if error.permanent else tally.again).append(f"{mail.recipient}: {error}")
@@ -125,6 +120,8 @@ def _one(job: Job, ctx: Context, session: MailSession, mail: Mail, domain: str, 
         _record_failure(job, ctx, mail, "failed", None)  # or the next mark would count a lost reply
         raise
     else:
+        if is_last:
+            loan.hand_back()
         with ctx.chunk() as chunk:
             record_email_sent(chunk.connection, job, mail.recipient, reply)
             if is_last and not tally.again and not tally.given_up:

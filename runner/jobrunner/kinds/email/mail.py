@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,13 +14,6 @@ class Mail:
     subject: str
     pieces: tuple[bytes, ...]  # the encoded message. Each piece has whole lines, which end with CRLF
     filenames: tuple[str, ...] = ()  # of its attachments
-
-
-class MailSession(Protocol):
-    """A connection to the provider."""
-
-    def send(self, mail: Mail) -> str:
-        """Send one mail and return the provider's reply. Raises one of the errors below."""
 
 
 class MailRefused(Exception):
@@ -66,7 +58,7 @@ class LoginRefused(NoSession):
 
 
 class StaleSession(Exception):
-    """A kept session has failed where a new one may not. The mail was not sent. End the session."""
+    """A used session has failed where a new one may not. The mail was not sent. End the session."""
 
 
 class MailUnknown(Exception):

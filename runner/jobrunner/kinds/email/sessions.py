@@ -1,8 +1,7 @@
-"""Owns a process's sessions with its mail server: keeps them during a backlog, and stays within the server's limit.
+"""Owns a process's sessions with its mail server: keeps them between jobs, and stays within the server's limit.
 
-Opening and ending a session takes twice the round trips of a mail. But an idle session may take a place that another
-process needs, so one is kept only while more mails are waiting. A job opens a session only if none is kept, or in place
-of one, so a process has no more sessions than workers.
+`keeping` decides whether a session is kept. A job opens a session only if none is kept, or in place of one, so a
+process has no more sessions than it has had running jobs at once.
 
 A server does not announce its limit. When it refuses one more session, the others that the process has are taken as
 the limit, and further jobs wait for one of them to end instead of connecting. In an outage the others are refused too,
@@ -16,15 +15,17 @@ import random
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from threading import Condition, Event, Thread
 from typing import Final
 
 from jobrunner.errors import Snooze
-from jobrunner.kinds.email.mail import ProviderBusy, SessionRefused, StaleSession
+from jobrunner.kinds.email.mail import Mail, ProviderBusy, SessionRefused, StaleSession
+from jobrunner.kinds.email.pipelining import Pipelining
 from jobrunner.kinds.email.settings import SmtpSettings
 from jobrunner.kinds.email.smtp import SmtpSession, open_session
 
-# How long a session waits for the next job, and how often it checks meanwhile whether the backlog has ended.
+# How long a session waits for the next job, and how often it checks meanwhile whether it may still be kept.
 KEEP_SECONDS: Final = 0.5
 KEEP_CHECK_SECONDS: Final = 0.02
 # How long a job keeps its worker while it waits. Without a wait, the runner would claim and release the whole backlog.
@@ -41,13 +42,30 @@ WARNING_INTERVAL_SECONDS: Final = 60.0
 MAX_RELEASES: Final = 10
 
 
+@dataclass(frozen=True, slots=True)
+class Loan:
+    """A job's use of a session."""
+
+    session: SmtpSession
+    # Call it between the last mail and the job's completion, which lets the next job start under `max_running`. That
+    # job must find the session, or it would open one too many. It never waits for the server.
+    hand_back: Callable[[], None]
+
+    def send(self, mail: Mail) -> str:
+        """Send one mail and return the server's reply."""
+        return self.session.send(mail)
+
+
 class SessionPool:
     """The sessions of this process with one server. Safe to use from any thread."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._changed = Condition()
+        self._pipelining = Pipelining(clock)
         self._sessions = 0  # those that jobs are using or opening
+        self._handed_back = 0  # how many of those jobs have already given their session to the pool
+        self._ending = 0  # expired sessions that wait for the reply to QUIT
         self._kept: dict[SmtpSession, Event] = {}  # the event says that a job has taken it
         self._limit = 1
         self._refusal = ""
@@ -62,50 +80,68 @@ class SessionPool:
         mails: int = 1,
         *,
         may_reuse: bool = True,
-        has_backlog: Callable[[], bool] = lambda: False,
-    ) -> Iterator[SmtpSession]:
-        """Lend a kept or a new session for so many mails. Call this within a `slot`. Raises NoSession."""
-        session = self._take_kept()
-        if session is not None and not (may_reuse and session.can_send(mails, settings)):
-            session.quit()
-            session = None
-        session = session or open_session(settings)
-        try:
-            yield session
-        except BaseException:
-            session.close()
-            raise
-        if session.can_send(1, settings) and has_backlog():
-            self._keep(session, has_backlog)
-        else:
-            session.quit()
+        may_keep: Callable[[], bool] = lambda: False,
+    ) -> Iterator[Loan]:
+        """Lend a session that can still send `mails` messages, or a new one. Call it in a `slot`. Raises NoSession."""
+        kept = self._take_kept(lambda each: may_reuse and each.can_send(mails, settings))
+        session = kept or open_session(settings, self._pipelining)
+        is_kept = False
 
-    def _take_kept(self) -> SmtpSession | None:
-        """Return the session that was kept last, so that those that are not needed expire."""
+        def hand_back() -> None:
+            nonlocal is_kept
+            if not is_kept and session.can_send(1, settings) and may_keep():
+                self._keep(session, may_keep)
+                is_kept = True
+
+        try:
+            yield Loan(session, hand_back)
+            hand_back()
+            if not is_kept:
+                session.quit()
+        finally:
+            if is_kept:
+                with self._changed:
+                    self._handed_back -= 1
+            else:
+                session.close()
+
+    def _take_kept(self, is_usable: Callable[[SmtpSession], bool]) -> SmtpSession | None:
+        """Return the usable session that was kept last, so that spare ones expire. Or make room for a new session."""
         with self._changed:
+            self._changed.wait_for(lambda: self._kept or not self._ending, CLOSING_SECONDS)
             if not self._kept:
                 return None
-            session, taken = self._kept.popitem()
-            taken.set()
+            session = max(reversed(self._kept), key=is_usable)
+            self._kept.pop(session).set()
+        if not is_usable(session):
+            session.quit()
+            return None
         session.is_reused = True
         return session
 
-    def _keep(self, session: SmtpSession, has_backlog: Callable[[], bool]) -> None:
+    def _keep(self, session: SmtpSession, may_keep: Callable[[], bool]) -> None:
         taken = Event()
         with self._changed:
-            Thread(target=self._expire, args=[session, taken, has_backlog], name="smtp-session", daemon=True).start()
+            Thread(target=self._expire, args=[session, taken, may_keep], name="smtp-session", daemon=True).start()
             self._kept[session] = taken
+            self._handed_back += 1
+            self._changed.notify_all()
 
-    def _expire(self, session: SmtpSession, taken: Event, has_backlog: Callable[[], bool]) -> None:
+    def _expire(self, session: SmtpSession, taken: Event, may_keep: Callable[[], bool]) -> None:
         """End a kept session, unless a job takes it in time."""
         deadline = self._clock() + KEEP_SECONDS
-        while not taken.is_set() and has_backlog() and self._clock() < deadline:
+        while not taken.is_set() and may_keep() and self._clock() < deadline:
             taken.wait(KEEP_CHECK_SECONDS)
         with self._changed:
             if taken.is_set():
                 return
             del self._kept[session]
+            self._ending += 1
         session.quit()
+        with self._changed:
+            self._ending -= 1
+            self._succeeded_at = self._clock()  # the server may count it a little longer
+            self._changed.notify_all()
 
     @contextmanager
     def slot(self, releases: int = 0, warn: Callable[[str], None] | None = None) -> Iterator[None]:
@@ -139,7 +175,7 @@ class SessionPool:
 
     def _record_refusal(self, refusal: ProviderBusy, warn: Callable[[str], None] | None) -> Exception:
         """Set the limit, and return the error for the refused job."""
-        others = self._sessions + len(self._kept)
+        others = self._sessions - self._handed_back + len(self._kept)
         if not others and self._clock() - self._succeeded_at > CLOSING_SECONDS:
             self._refused_at = -math.inf  # an outage says nothing about the limit
             return refusal

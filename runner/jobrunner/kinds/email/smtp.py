@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from threading import Event, Timer
+from time import monotonic
 from typing import Final
 
 from jobrunner.errors import UsageError
@@ -22,46 +23,79 @@ from jobrunner.kinds.email.mail import (
     SessionRefused,
     StaleSession,
 )
-from jobrunner.kinds.email.replies import AUTHENTICATION, CLOSING, Stage, refusal
+from jobrunner.kinds.email.pipelining import Pipelining
+from jobrunner.kinds.email.replies import ADDRESS, AUTHENTICATION, CLOSING, Stage, refusal
 from jobrunner.kinds.email.settings import CA_FILE, FROM, HOST, PASSWORD, PORT, TLS, USER, SmtpSettings
 
 # A timeout starts again with every byte: a server that answers byte by byte is cut off after this many timeouts.
 STAGES: Final = 6
 # A timeout covers a whole write, so a large mail on a slow line needs many writes.
 BLOCK_BYTES: Final = 65536
-# A session serves further jobs only up to this many mails. By default, Exim delays those after the tenth.
-MAILS_PER_SESSION: Final = 10
+MAILS_PER_SESSION: Final = 100
+# By default, Exim delays the mails after the tenth. Its greeting is often changed, so we know it by its message IDs.
+MAILS_PER_EXIM_SESSION: Final = 10
+EXIM_ID: Final = re.compile(r"\bid=\w{6}-(\w{6}-\w{2}|\w{11}-\w{4})\b")
+# Exchange cuts a session off after five or ten minutes, and a reply that is lost in this way means a duplicate.
+REUSE_SECONDS: Final = 120.0
+CODES: Final = re.compile(r"^\d{3}(?: \d\.\d+\.\d+)?")  # of a reply, with its enhanced status code
+RATE_WORDS: Final = re.compile(
+    r"\brate(\b|.?limit)|throttl|too (fast|quickly|much mail)|per (second|minute|hour)", re.IGNORECASE
+)
 NEEDS_LOGIN: Final = re.compile(r"authenticat|relay(ing| access)", re.IGNORECASE)
 WRONG_SENDER: Final = re.compile(r"sender (address|identity|verify)|sendas|from address|not verified", re.IGNORECASE)
 
 
 class SmtpSession:
-    """An open SMTP session (mail.MailSession)."""
+    """An open SMTP session."""
 
-    def __init__(self, smtp: smtplib.SMTP, settings: SmtpSettings) -> None:
+    def __init__(self, smtp: smtplib.SMTP, settings: SmtpSettings, pipelining: Pipelining | None = None) -> None:
         self._smtp = smtp
         self._settings = settings
-        self._mails_left = MAILS_PER_SESSION
+        self._pipelining = pipelining or Pipelining()
+        self._has_pipelined = False
+        self._opened_at = monotonic()
+        self._accepted: list[bool] = []  # for each mail so far
+        self._max_mails = MAILS_PER_SESSION
+        self._trusted_codes: set[str] = set()  # of the refusals that the session got while it was new
         self.is_reused = False  # an earlier job has opened it
 
+    @property
+    def mails_left(self) -> int:
+        """How many more mails the session serves."""
+        return self._max_mails - len(self._accepted)
+
     def can_send(self, mails: int, settings: SmtpSettings) -> bool:
-        """Return whether another job may use the session for so many mails."""
-        return mails <= self._mails_left and settings == self._settings
+        """Return whether another job may send `mails` messages. Servers slow down a session that has had errors."""
+        is_young = monotonic() - self._opened_at < REUSE_SECONDS
+        return is_young and mails <= self.mails_left and all(self._accepted) and settings == self._settings
 
     def send(self, mail: Mail) -> str:
         """Send one mail and return the server's reply. The outcome is unknown only if that last reply is lost.
 
         Servers limit a session's mails and its age, in any words and at any stage. So unless a refusal clearly blames
-        the mail, a reused session raises StaleSession, and leaves the decision to a new one.
+        the mail, a session that is no longer new raises StaleSession, and leaves the decision to a new one. If that
+        gets the refusal too, it trusts the same codes from then on, or each bad address in a list would cost a login.
         """
+        is_new = not (self.is_reused or any(self._accepted))
         try:
             reply = self._transfer(mail)
-        except (MailRefused, MailUnavailable) as error:
-            self._mails_left = 0  # servers slow down or end a session that has had errors
-            if self.is_reused and not (isinstance(error, MailRefused) and error.permanent):
+        except MailRefused as error:
+            self._accepted.append(False)
+            codes = CODES.findall(str(error))
+            if is_new:
+                self._trusted_codes.update(codes)
+            elif not error.permanent and self._trusted_codes.isdisjoint(codes):
+                self.quit()  # unlike hanging up, this waits until the server has room for the new session
                 raise StaleSession(str(error)) from error
             raise
-        self._mails_left -= 1
+        except MailUnavailable as error:
+            self._accepted.append(False)
+            if not is_new:
+                raise StaleSession(str(error)) from error
+            raise
+        self._accepted.append(True)
+        if EXIM_ID.search(reply):
+            self._max_mails = MAILS_PER_EXIM_SESSION
         return reply
 
     def quit(self) -> None:
@@ -78,13 +112,34 @@ class SmtpSession:
         limit_seconds = STAGES * self._settings.timeout_seconds
         with _reached():
             with _limit(self._smtp, limit_seconds):
-                self._expect(mail, "MAIL", self._smtp.mail(self._settings.sender.addr_spec))
-                self._expect(mail, "RCPT", self._smtp.rcpt(mail.recipient))
-                self._expect(mail, "DATA", self._smtp.docmd("DATA"))
+                self._send_envelope(mail)
             with _limit(self._smtp, max(limit_seconds, self._settings.data_timeout_seconds)):
                 for block in _blocks(mail):
                     self._smtp.send(block)
             return self._expect(mail, "message", self._verdict())
+
+    def _send_envelope(self, mail: Mail) -> None:
+        """Send the commands that precede the message, and raise for the first refusal.
+
+        They are pipelined only after an accepted mail. So a new session can repeat whatever has failed in a pipeline,
+        and a run of bad addresses does not add a refused DATA for each to the errors that the server counts.
+        """
+        commands: dict[Stage, str] = {
+            "MAIL": f"MAIL FROM:<{self._settings.sender.addr_spec}>",
+            "RCPT": f"RCPT TO:<{mail.recipient}>",
+            "DATA": "DATA",
+        }
+        if not (self._accepted and self._accepted[-1] and self._pipelining.is_available(self._smtp)):
+            for stage, command in commands.items():
+                self._expect(mail, stage, self._smtp.docmd(command))
+            return
+        replies = self._pipelining.exchange(self._smtp, commands.values(), has_worked=self._has_pipelined)
+        self._has_pipelined = True
+        *address_codes, data_code = (code for code, _ in replies)
+        if data_code // 100 == 3 and any(code // 100 != 2 for code in address_codes):
+            self.close()  # the server would take any further command as part of a message
+        for stage, reply in zip(commands, replies, strict=True):
+            self._expect(mail, stage, reply)
 
     def _check_size(self, mail: Mail) -> None:
         """Refuse a mail over the server's announced limit. Some servers would hang up, which looks like an outage."""
@@ -126,11 +181,11 @@ class SmtpSession:
         raise error
 
 
-def open_session(settings: SmtpSettings) -> SmtpSession:
+def open_session(settings: SmtpSettings, pipelining: Pipelining | None = None) -> SmtpSession:
     """Connect, start TLS, log in. Raises NoSession, also for a refused login: an operator can correct it."""
     try:
         with _reached():
-            return SmtpSession(_connect(settings), settings)
+            return SmtpSession(_connect(settings), settings, pipelining)
     except NoSession:
         raise
     except MailUnavailable as error:
@@ -192,6 +247,8 @@ def _advice(settings: SmtpSettings, mail: Mail, stage: Stage, code: int, text: s
     if code >= 500 and (stage == "MAIL" or WRONG_SENDER.search(text)):
         is_default = stage == "MAIL" or mail.sender == settings.sender.addr_spec
         return f"check that the account may send as {FROM if is_default else mail.sender}"
+    if (code // 100 == 4 and stage == "MAIL") or RATE_WORDS.search(ADDRESS.sub("", text)):
+        return "if the server limits its rate, set max_rate: jobrunner limit email_send --max-rate N/m --burst 1"
     return None
 
 

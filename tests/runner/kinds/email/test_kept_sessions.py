@@ -1,19 +1,26 @@
-"""During a backlog, a job uses the SMTP session of an earlier one. That changes no outcome."""
+"""A job may use the SMTP session of an earlier one. That changes no outcome."""
 
+import asyncio
+import os
 from collections import Counter
+from dataclasses import replace
+from functools import partial
 from threading import Event
 
 import pytest
 from aiosmtpd.smtp import SMTP
 
 from devkit.demo.postbox import postbox
-from factories.jobs import enqueue, rows, statuses
+from factories.jobs import call, enqueue, rows, statuses
 from factories.mail_jobs import again, claimed_email, enqueue_mails, log
 from handlers.context import LentContext, run
 from jobrunner.errors import PermanentError, RateLimited, Snooze
-from jobrunner.kinds.email import sessions
+from jobrunner.kinds.email import sessions, smtp
 from jobrunner.kinds.email.handler import email_send
+from jobrunner.kinds.email.keeping import KeepRule
 from jobrunner.kinds.email.mail import MailUnavailable, MailUnknown
+from jobrunner.kinds.email.settings import SmtpSettings
+from jobrunner.testing import FakeContext
 from runnerkit import drain, eventually, serving
 
 HANDLERS = {"email_send": email_send}
@@ -21,7 +28,7 @@ HANDLERS = {"email_send": email_send}
 
 @pytest.fixture(autouse=True)
 def patient_pool(monkeypatch):
-    """On a loaded machine, the next job may come late. So here only the end of the backlog ends a kept session."""
+    """On a loaded machine, the next job may come late. So here only the rule, and not time, ends a kept session."""
     monkeypatch.setattr(sessions, "KEEP_SECONDS", 600)
     yield
     monkeypatch.setattr(LentContext, "has_backlog", False)
@@ -31,6 +38,11 @@ def patient_pool(monkeypatch):
 @pytest.fixture
 def send(conn, tenant):
     return lambda *to: run(email_send, conn, claimed_email(conn, tenant, *to))
+
+
+@pytest.fixture
+def second_runner(conn):
+    call(conn, "announce_runner", runner_id="second", kinds=["email_send"])
 
 
 def addresses(count):
@@ -51,17 +63,99 @@ def hang_up(box):
     eventually(lambda: not session.transport)
 
 
-def test_session_serves_further_jobs_up_to_ten_mails(box, send):
+def test_session_serves_further_jobs_up_to_100_mails(box, send):
+    for count in (1, 99, 1):
+        send(*addresses(count))
+    assert mails_per_session(box) == [100, 1]
+
+
+@pytest.mark.parametrize("exim_id", ["1xkDX2-0003f1-19", "1xkDX2-000000003f1-19aB"])
+def test_session_with_exim_serves_ten_mails(box, send, monkeypatch, exim_id):
+    push = SMTP.push
+    monkeypatch.setattr(SMTP, "push", lambda server, status: push(server, status.replace("taken", f"OK id={exim_id}")))
     for count in (1, 9, 8, 3, 12, 1):
         send(*addresses(count))
-    assert mails_per_session(box) == [10, 8, 3, 12, 1]
-    eventually(lambda: not any(session.transport for session in box.sessions[:-1]))
+    assert mails_per_session(box) == [10, 8, 3, 10, 3]
+    eventually(lambda: not any(session.transport for session in box.sessions[:-3]))
 
 
 def test_kept_session_ends_if_no_job_takes_it(box, send, monkeypatch):
     monkeypatch.setattr(sessions, "KEEP_SECONDS", 0.01)
     send()
     eventually(lambda: not has_open_session(box))
+
+
+def test_old_session_serves_no_further_job(box, send, monkeypatch):
+    send()
+    monkeypatch.setattr(smtp, "REUSE_SECONDS", 0)
+    send()
+    assert mails_per_session(box) == [1, 1]
+
+
+def test_session_is_free_before_its_job_completes_and_survives_a_failure_of_that_job(conn, tenant, connect, box, send):
+    first = claimed_email(conn, tenant)
+    second = claimed_email(conn, tenant)
+
+    def start_next_and_crash(chunk):
+        if chunk == 2:
+            run(email_send, connect(), second)
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        run(email_send, conn, first, before_commit=start_next_and_crash)
+    send()
+    assert mails_per_session(box) == [3]
+
+
+def test_job_finds_a_usable_session_behind_an_unusable_one(box):
+    pool = sessions.SessionPool()
+    usual = SmtpSettings.from_environ(os.environ)
+    other = replace(usual, timeout_seconds=60)
+    is_over = Event()
+    lend = partial(pool.session, may_keep=lambda: not is_over.is_set())
+    with lend(other), lend(usual) as first:
+        pass
+    with lend(usual) as second:
+        is_over.set()
+    assert second.session is first.session
+
+
+def test_job_does_not_connect_while_an_expired_session_is_ending(box, send, monkeypatch):
+    events = []
+
+    async def quit_slowly(server, argument):
+        events.append("quit")
+        await asyncio.sleep(0.3)
+        events.append("ended")
+        await server.push("221 bye")
+
+    monkeypatch.setattr(SMTP, "smtp_QUIT", quit_slowly)
+    monkeypatch.setattr(sessions, "KEEP_SECONDS", 0)
+    monkeypatch.setattr(sessions, "CLOSING_SECONDS", 60)
+    box.on_mail = lambda address: events.append("mail")
+    send()
+    eventually(lambda: "quit" in events)
+    send()
+    assert events[:4] == ["mail", "quit", "ended", "mail"]
+
+
+def test_mail_to_many_goes_on_after_a_session_limit_in_the_reply_to_rcpt(box, send, monkeypatch):
+    rcpt = SMTP.smtp_RCPT
+
+    async def limit(server, argument):
+        await (server.push("452 4.5.3 enough") if box.sessions.count(server) == 5 else rcpt(server, argument))
+
+    monkeypatch.setattr(SMTP, "smtp_RCPT", limit)
+    assert send(*addresses(12)).finished
+    assert box.addressees == addresses(12)
+    assert mails_per_session(box) == [5, 5, 2]
+
+
+def test_unclear_refusals_in_a_list_cost_one_login_together(box, send):
+    box.on_rcpt = {address: f"450 4.2.0 <{address}> greylisted" for address in addresses(9)[1::2]}.get
+    with pytest.raises(MailUnavailable):
+        send(*addresses(9))
+    assert mails_per_session(box) == [1, 4]
 
 
 def test_changed_settings_get_a_new_session(box, send, monkeypatch):
@@ -128,7 +222,8 @@ def test_server_that_still_counts_a_dead_session_starts_no_cool_down(conn, tenan
     assert log(conn, claimed["id"])["a@example.org"]["error"] is None
 
 
-def test_runner_keeps_sessions_only_while_the_backlog_lasts(conn, dsn, tenant, box):
+@pytest.mark.usefixtures("second_runner")
+def test_one_of_several_runners_keeps_sessions_only_while_the_backlog_lasts(conn, dsn, tenant, box):
     enqueue_mails(conn, tenant, addresses(30))
     with serving(dsn, HANDLERS):
         eventually(lambda: statuses(conn) == {"done": 30})
@@ -170,7 +265,30 @@ def test_single_mail_is_no_backlog(conn, dsn, tenant, box, other_jobs):
     assert seen == [False]
 
 
-def test_no_session_is_kept_under_max_running(conn, dsn, tenant, box):
+@pytest.mark.parametrize("limit", [{"max_running": 1}, {"max_running_per_tenant": 1}])
+def test_only_runner_keeps_its_session_under_a_limit(conn, dsn, tenant, box, limit):
+    call(conn, "set_job_kind", job_kind="email_send", settings=limit)
+    enqueue_mails(conn, tenant, addresses(6))
+    drain(dsn, HANDLERS, concurrency=4)
+    assert mails_per_session(box) == [6]
+    eventually(lambda: not has_open_session(box))
+
+
+def test_only_runner_keeps_its_session_without_a_backlog(conn, dsn, tenant, box):
+    with serving(dsn, HANDLERS):
+        enqueue_mails(conn, tenant, addresses(1))
+        eventually(lambda: statuses(conn) == {"done": 1})
+        enqueue_mails(conn, tenant, addresses(1))
+        eventually(lambda: statuses(conn) == {"done": 2})
+    assert mails_per_session(box) == [2]
+
+
+def test_handler_outside_a_runner_keeps_no_session():
+    assert not KeepRule(FakeContext(), is_only_runner=True).may_keep()
+
+
+@pytest.mark.usefixtures("second_runner")
+def test_one_of_several_runners_keeps_no_session_under_max_running(conn, dsn, tenant, box):
     conn.execute("""select mdm.set_job_kind('email_send', '{"max_running": 2}')""")
     enqueue_mails(conn, tenant, addresses(6))
     drain(dsn, HANDLERS)

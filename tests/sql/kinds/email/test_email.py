@@ -8,6 +8,7 @@ from uuid import UUID
 
 import pytest
 
+from factories.dashboard import bind
 from factories.jobs import (
     Connection,
     Row,
@@ -270,3 +271,17 @@ def test_attachments_and_headers_are_hidden_wherever_a_job_shows(conn, tenant):
         assert "secret" not in str(shown)
     call(conn, "discard_job", job_id=claimed["id"])
     assert "secret" not in str(audit(conn, claimed["id"]))
+
+
+def test_has_one_email_runner_counts_only_runners_for_mail(conn: Connection, connect: Connect) -> None:
+    worker = connect(role="mdm_worker")
+    for runner_id, kind, expected in (("a", "reindex", False), ("b", "email_send", True), ("c", "email_send", False)):
+        call(conn, "announce_runner", runner_id=runner_id, kinds=[kind])
+        assert value(worker, "select mdm.has_one_email_runner()") is expected
+
+
+def test_bound_login_never_counts_as_the_only_email_runner(conn: Connection, connect: Connect, tenant: UUID) -> None:
+    bind(conn, "test_mdm_worker", tenant)
+    worker = connect(role="mdm_worker")
+    call(worker, "announce_runner", runner_id="a", kinds=["email_send"])
+    assert value(worker, "select mdm.has_one_email_runner()") is False

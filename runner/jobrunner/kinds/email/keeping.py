@@ -1,0 +1,27 @@
+"""Decides whether a job's SMTP session stays open for the next job.
+
+Opening and ending a session takes eight round trips. But `max_running` does not count an idle session, which may take
+the place that another process needs at the server, and a process that gets no session starts a cool-down for all mail.
+So the only process that sends mail always keeps its sessions, and one of several only if it is about to use them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from jobrunner.job import Context
+from jobrunner.util.backlog import BacklogAware
+
+
+@dataclass(slots=True)
+class KeepRule:
+    """The decision for one job."""
+
+    ctx: Context
+    is_only_runner: bool = False  # as of the job's latest mark
+
+    def may_keep(self) -> bool:
+        """The pool asks after the job's last mail, and again for as long as the session is idle."""
+        if self.ctx.stopping or not isinstance(self.ctx, BacklogAware):
+            return False
+        return self.is_only_runner or self.ctx.has_backlog
