@@ -116,6 +116,21 @@ def test_import_gives_way_to_a_lock_on_an_unchanged_entity(conn, other, no_wait,
     assert [chunk(no_wait, claimed)[0] for _ in range(2)] == [1, 1]
 
 
+@pytest.mark.parametrize("lock", [LOCK, DELETE], ids=["lock", "delete"])
+def test_import_gives_way_to_a_lock_that_follows_an_edit(conn, worker, other, tenant, thing, lock):
+    import_id = upload(conn, tenant, thing, [(key, {"name": "old"}) for key in KEYS])
+    claimed = start(worker)
+    other.execute(EDIT, ("k7",))
+    other.execute(lock, ("k7",))
+    assert [chunk(worker, claimed)[0] for _ in range(2)] == [0, 6]
+    running = background(run_chunks, worker, claimed)
+    wait_until_blocked(conn, worker, running)
+    other.commit()
+    result(running)
+    assert sum(counts(conn, import_id)) == len(KEYS)
+    assert entities(conn, tenant)["k7"]["name"] == "old"
+
+
 def test_unchanged_entity_that_is_deleted_while_its_row_waits_is_stored_anew(conn, worker, other, tenant, thing):
     import_id = upload(conn, tenant, thing, [("k1", {"name": "old"})])
     claimed = start(worker)

@@ -2,10 +2,47 @@
 -- before it writes any. If another transaction keeps one of them, the chunk stores nothing, and its commit frees the
 -- others. The next chunk ends before that row, and the row then waits alone.
 
+-- Locks the entities with these keys against deletion. Returns the keys of those that it has skipped, or that are gone.
+-- FOR KEY SHARE is the lock that the foreign key of aa_import_row would wait for, and it passes an open update. But if
+-- that transaction has then deleted the row or selected it for update, it waits in spite of SKIP LOCKED. FOR SHARE does
+-- not wait, but conflicts with every edit, so it is only the fallback.
+create or replace function mdm._try_lock_unchanged_entities(p_tenant_id uuid, p_type_id uuid, p_keys text[])
+returns text[]
+language plpgsql
+set lock_timeout = '10ms'
+as $$
+begin
+  return array(
+    select k.key
+    from unnest(p_keys) k (key)
+    left join lateral (
+      select e.id
+      from mdm.ddm_entity e
+      where e.tenant_id = p_tenant_id
+        and e.entity_type_id = p_type_id
+        and e.entity_key between k.key and k.key
+      order by e.entity_key
+      for key share skip locked) l on true
+    where l.id is null);
+exception
+  when lock_not_available then
+    return array(
+      select k.key
+      from unnest(p_keys) k (key)
+      left join lateral (
+        select e.id
+        from mdm.ddm_entity e
+        where e.tenant_id = p_tenant_id
+          and e.entity_type_id = p_type_id
+          and e.entity_key between k.key and k.key
+        order by e.entity_key
+        for share skip locked) l on true
+      where l.id is null);
+end
+$$;
+
 -- Locks the entities with these keys, and returns the keys of those that other transactions still hold after a short
 -- wait, or have deleted.
--- An unchanged entity only gets the lock that the foreign key of aa_import_row would wait for. A delete or a
--- "for update" stands in its way, but an update does not.
 -- Most locks end within the wait, as those of a reindex's chunk do. While it holds other entities, this function polls,
 -- because waiting in a lock's queue could be a deadlock, and PostgreSQL might abort the writer. For a single entity it
 -- does queue, or it might never get one that is written all the time.
@@ -32,7 +69,7 @@ declare
   v_unchanged text[] := p_unchanged_keys;
 begin
   loop
-    -- The lookups are written as in mdm._find_entities, to get the same index.
+    -- The lookups in this file are written as in mdm._find_entities, to get the same index.
     v_changed := array(
       select k.key
       from unnest(v_changed) k (key)
@@ -45,18 +82,7 @@ begin
         order by e.entity_key
         for no key update skip locked) l on true
       where l.id is null);
-    v_unchanged := array(
-      select k.key
-      from unnest(v_unchanged) k (key)
-      left join lateral (
-        select e.id
-        from mdm.ddm_entity e
-        where e.tenant_id = p_tenant_id
-          and e.entity_type_id = p_type_id
-          and e.entity_key between k.key and k.key
-        order by e.entity_key
-        for key share skip locked) l on true
-      where l.id is null);
+    v_unchanged := mdm._try_lock_unchanged_entities(p_tenant_id, p_type_id, v_unchanged);
     v_deadline := coalesce(v_deadline, clock_timestamp() + c_max_polling);
     if v_changed || v_unchanged = '{}' or clock_timestamp() >= v_deadline then
       return v_changed || v_unchanged;

@@ -189,6 +189,7 @@ set mdm.objects_of_kinds = '
   routine _try_lock_endpoints 1 _uuid;
   routine _try_lock_entities 2 _uuid _uuid;
   routine _try_lock_results 3 int8 int8 jsonb;
+  routine _try_lock_unchanged_entities 3 uuid uuid _text;
   routine _unfinished_imports 2 uuid uuid;
   routine _unpack 1 jsonb;
   routine _update_endpoints 2 _uuid jsonb;
