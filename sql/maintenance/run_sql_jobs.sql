@@ -5,6 +5,7 @@ create or replace procedure mdm.run_sql_jobs(p_kinds text[] default null, p_limi
 language plpgsql
 as $$
 declare
+  c_free_releases constant int := 3;
   v_worker pg_catalog.text := pg_catalog.format('sql/%s/%s', pg_catalog.pg_backend_pid(), pg_catalog.gen_random_uuid());
   v_kinds pg_catalog.text[] := array(
     select k.kind
@@ -39,13 +40,15 @@ begin
         when others then
           v_error := pg_catalog.format('%s: %s', sqlstate, sqlerrm);
       end;
-      -- After Ctrl-C or a statement_timeout, free the job, or it would hold its lock key until its recovery. Only a
-      -- step that has had the whole call to itself costs an attempt, so that a job which never fits ends at last.
+      -- After Ctrl-C or a statement_timeout, free the job, or it would hold its lock key until its recovery. A step
+      -- that has had the whole call to itself costs an attempt, so that a job which never fits ends at last. A job
+      -- that is never the first of a call would keep its place for ever, so only a few releases are free. After
+      -- progress, yield_job restarts their count.
       if v_cancellation is not null then
         begin
           if v_has_progress then
             perform mdm.yield_job(v_job.id, v_job.lease_no);
-          elsif i operator(pg_catalog.>) 1 then
+          elsif i operator(pg_catalog.>) 1 and v_job.releases operator(pg_catalog.<) c_free_releases then
             perform mdm.release_job(v_job.id, v_job.lease_no, null, v_cancellation);
           else
             perform mdm.fail_job(v_job.id, v_job.lease_no, v_cancellation, true, interval '0');
@@ -78,4 +81,5 @@ $$;
 comment on procedure mdm.run_sql_jobs(text[], int) is
   'Claims and runs up to p_limit due jobs of kinds that have a step_function. p_kinds restricts these kinds. It '
   'commits, so call it outside a transaction. If the call is cancelled or times out during a step, the job returns '
-  'to the queue. That uses an attempt only in the first step of the call''s first job.';
+  'to the queue. That uses an attempt only if the job has committed no step in this call, and is either the '
+  'call''s first job or has been released three times already.';

@@ -219,6 +219,27 @@ def test_job_whose_first_step_never_fits_dies(conn, tenant, interrupt):
     assert "canceling statement" in job(conn, job_id)["last_error"]
 
 
+def test_job_that_never_fits_dies_although_each_call_starts_with_another(conn, tenant, interrupt):
+    job_id = request_reindex(conn, tenant)
+    conn.execute("update mdm.aa_job set max_attempts = 2")
+    attempts = []
+    for _ in range(5):
+        enqueue(conn, "cleanup_jobs", priority=1)
+        interrupt(0)
+        attempts.append(job(conn, job_id)["attempts"])
+    assert attempts == [0, 0, 0, 1, 2]
+    assert status(conn, job_id) == "dlq"
+
+
+@pytest.mark.slow
+def test_job_that_commits_steps_between_its_interruptions_loses_no_attempt(conn, tenant, interrupt):
+    job_id = request_reindex(conn, tenant)
+    for index in [0] * 3 + [1500] * 3 + [2400] * 3:
+        enqueue(conn, "cleanup_jobs", priority=1)
+        interrupt(index)
+    assert job(conn, job_id)["attempts"] == 0
+
+
 def test_interruption_is_raised_although_the_job_was_cancelled_meanwhile(conn, connect, tenant, interrupt):
     job_id = request_reindex(conn, tenant)
     canceller = connect()
