@@ -188,6 +188,19 @@ as $$
   select h.outcome, h.ended_at from mdm.aa_job_handover h where h.target_id = p_job_id limit 1;
 $$;
 
+-- Returns what an item of this wait keeps of _outcome_of_deleted_target. A batch keeps only that the job was done.
+-- Inlined.
+create or replace function mdm._target_outcome_for_wait(p_job_id bigint, p_wait_no int)
+returns table (outcome jsonb, ended_at timestamptz)
+language sql
+stable
+parallel safe
+as $$
+  select case p_wait_no when 0 then '{"status": "done"}' else s.outcome end, s.ended_at
+  from mdm._outcome_of_deleted_target(p_job_id) s
+  where p_wait_no > 0 or s.outcome ->> 'status' in ('done', 'no_result');
+$$;
+
 -- Returns the job that takes the place of a child in the waits for that child, or no row if there is none.
 -- This is the only place that decides which job a wait follows. If the child has continued, that is the latest job of
 -- its workflow. If the child is superseded, the newer job does the work, so a workflow waits for that job and its
@@ -248,7 +261,7 @@ begin
     end loop;
     update mdm.aa_job_wait_item i
     set child_id = v_old.successor_id,
-      (outcome, ended_at) = (select s.* from mdm._outcome_of_deleted_target(v_old.successor_id) s where i.wait_no > 0)
+      (outcome, ended_at) = (select s.* from mdm._target_outcome_for_wait(v_old.successor_id, i.wait_no) s)
     where i.child_id = v_old.id
       and ((i.wait_no > 0 or v_old.is_for_batches) and (i.job_id = p_waiter_id or i.ctid = any (array(
         select l.ctid

@@ -747,6 +747,7 @@ set mdm.objects_of_engine = '
   routine _take_tokens 2 _int8 _int8;
   routine _take_turns 8 _claim_lane _uuid _timestamptz _int8 bool int4 _int8 jsonb;
   routine _take_wake_ups 2 aa_job_wake_up_scan bool;
+  routine _target_outcome_for_wait 2 int8 int4;
   routine _task_has_argument 4 jsonb _text text _text;
   routine _task_name 2 text jsonb;
   routine _tenant_cool_down_ends 2 text timestamptz;

@@ -4,13 +4,15 @@
 -- Closes the batch of a callback job, and adds the counts of its members by status to the callback's payload. Returns
 -- false, and changes nothing, if a member is unfinished.
 -- A batch with dead or cancelled members is kept for a replay of its callback, because those members can be replayed.
--- Any other batch is deleted. A cancelled callback gets the counts too.
+-- Any other batch is deleted, unless a purge is writing its items: waiting for those could be a deadlock, so that batch
+-- stays as long as its callback. A cancelled callback gets the counts too.
 create or replace function mdm._close_batch(p_job_id bigint)
 returns boolean
 language plpgsql
 as $$
 declare
   v_counts jsonb;
+  v_can_delete boolean := false;
 begin
   select jsonb_build_object(
     'done', count(*) filter (where i.status = 'done'),
@@ -23,6 +25,11 @@ begin
   if not found then  -- a member has just been replayed
     return false;
   elsif v_counts @> '{"dlq": 0, "failed": 0}' then
+    select count(*) = (v_counts ->> 'done')::int + (v_counts ->> 'deleted')::int
+    into v_can_delete
+    from (select from mdm.aa_job_wait_item i where i.job_id = p_job_id and i.wait_no = 0 for update skip locked) l;
+  end if;
+  if v_can_delete then
     delete from mdm.aa_job_wait_item i where i.job_id = p_job_id and i.wait_no = 0;
     delete from mdm.aa_job_wait w where w.job_id = p_job_id and w.wait_no = 0;
   else

@@ -58,7 +58,7 @@ begin
     set (child_id, outcome, ended_at) = (
       select n.id, s.outcome, s.ended_at
       from (select v_new_ids[array_position(v_old_ids, i.child_id)] offset 0) n (id)
-      left join lateral mdm._outcome_of_deleted_target(n.id) s on i.wait_no > 0)
+      left join lateral mdm._target_outcome_for_wait(n.id, i.wait_no) s on true)
     where i.child_id = any (v_old_ids);
   end loop;
 end

@@ -1,5 +1,5 @@
 -- Deleting jobs and signals without taking an outcome that a workflow still needs. It is copied to the workflow's item
--- first, so a purge never has to skip anything. A batch only counts its members, and counts those as deleted.
+-- first, so a purge never has to skip anything. A batch keeps only which of its members were done.
 
 -- Deletes the waits of locked jobs that are about to be deleted, and saves their outcomes for their parents.
 create or replace function mdm._erase_waits(p_job_ids bigint[])
@@ -36,12 +36,12 @@ begin
   end loop;
   update mdm.aa_job_wait_item i
   set (outcome, ended_at) = (
-    select mdm._with_result(e.outcome, e.result), j.completed_at
+    select case i.wait_no when 0 then '{"status": "done"}' else mdm._with_result(e.outcome, e.result) end,
+      j.completed_at
     from mdm.aa_job j
     cross join lateral mdm._ending_of_job(j.id) e
-    where j.id = i.child_id and j.completed_at is not null)
-  where i.child_id = any (v_awaited)
-    and (i.wait_no > 0) is true;  -- or a plan made for an empty table reads the whole primary key
+    where j.id = i.child_id and j.completed_at is not null and (i.wait_no > 0 or j.status = 'done'))
+  where i.child_id = any (v_awaited);
   perform mdm._note_ends(v_awaited);
 end
 $$;

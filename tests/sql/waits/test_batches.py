@@ -30,6 +30,7 @@ from factories.jobs import (
     value,
     violations,
 )
+from factories.waits import finish_with
 from runnerkit import eventually
 from sessions import results
 
@@ -73,6 +74,46 @@ def test_callback_starts_when_all_have_ended_and_knows_how(conn: Connection) -> 
     assert claimed["payload"] == {"tell": "steward", "batch": {"done": 2, "dlq": 1, "failed": 1, "deleted": 1}}
     assert close(conn) == 0
     assert value(conn, "select count(*) from mdm.aa_job_wait where state = 'open'") == 0
+
+
+def purge_ended(conn: Connection) -> None:
+    conn.execute("update mdm.aa_job set completed_at = '2000-01-01Z' where completed_at is not null")
+    call(conn, "purge_jobs")
+    assert value(conn, "select count(completed_at) from mdm.aa_job") == 0
+
+
+def test_purged_member_counts_as_done_only_if_it_succeeded(conn: Connection) -> None:
+    make_kind(conn, "reindex", retention_dlq="1 hour")
+    closing = enqueue_batch(conn, *[{}] * 4)
+    plain, with_result, dead, last = claim(conn, limit=4)
+    finish(conn, plain)
+    finish_with(conn, with_result, "private")
+    fail(conn, dead, retryable=False)
+    purge_ended(conn)
+    assert call(conn, "job_batch", job_id=closing)[0]["done"] == 2
+    assert "private" not in str(rows(conn, "select * from mdm.aa_job_wait_item"))
+    assert violations(conn) == {}
+    finish(conn, last)
+    assert close(conn) == 1
+    assert counted(conn, closing) == {"done": 3, "dlq": 0, "failed": 0, "deleted": 1}
+
+
+def test_batch_closes_without_waiting_for_a_purge(conn: Connection, connect: Callable[..., Connection]) -> None:
+    closing = enqueue_batch(conn, {}, {})
+    first, last = claim(conn, limit=2)
+    finish(conn, first)
+    purger = connect(autocommit=False)
+    purge_ended(purger)
+    finish(conn, last)
+    closer = connect()
+    closer.execute("set lock_timeout = '1s'")
+    assert close(closer) == 1
+    purger.commit()
+    assert counted(conn, closing) == {"done": 2, "dlq": 0, "failed": 0, "deleted": 0}
+    assert violations(conn) == {}
+    finish(conn, claim_one(conn, "last"))
+    purge_ended(conn)
+    assert value(conn, "select count(*) from mdm.aa_job_wait_item") == 0
 
 
 def test_retries_and_recoveries_are_no_end(conn: Connection) -> None:

@@ -82,6 +82,20 @@ def test_waiting_parent_reaches_a_purged_job_through_a_second_handover(conn, ids
     assert brief(resume(conn)[1]) == ["billed"]
 
 
+@pytest.mark.parametrize("is_waiting", [True, False])
+def test_batch_counts_a_purged_job_behind_a_handover_as_done(conn, ids, is_waiting):
+    hand_over(conn, "ship", BILL)
+    finish_with(conn, claim_one(conn, "bill"), "billed")
+    purge(conn, ids["bill"])
+    if not is_waiting:
+        hand_over(conn, "plan", SHIP)
+    callback_id = value(conn, "select mdm.enqueue_batch(%s, %s)", Jsonb([PLAN]), Jsonb({"job_kind": "callback"}))
+    if is_waiting:
+        hand_over(conn, "plan", SHIP)
+    resolve(conn)
+    assert job(conn, callback_id)["payload"]["batch"] == {"done": 1, "dlq": 0, "failed": 0, "deleted": 0}
+
+
 def test_parent_is_told_that_the_existing_job_was_discarded(conn, ids):
     hand_over(conn, "plan", SHIP)
     call(conn, "discard_job", job_id=ids["ship"])
