@@ -50,3 +50,21 @@ as $$
     else p_progress
   end;
 $$;
+
+-- Returns the payloads of a job's audit rows in the same order, with each provider_reply redacted.
+-- A reply is stored whole, because bounces are matched by it, and may quote a redacted value. All replies are redacted
+-- in one call, because each call reads the job's payload.
+create or replace function mdm._redact_replies(p_job_id bigint, p_payloads jsonb[])
+returns jsonb[]
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_replies constant text[] := array(select p.payload ->> 'provider_reply' from unnest(p_payloads) p (payload));
+begin
+  return array(
+    select case when r.reply is null then r.payload else r.payload || jsonb_build_object('provider_reply', r.reply) end
+    from unnest(p_payloads, mdm.redact_texts(p_job_id, c_replies)) r (payload, reply));
+end
+$$;

@@ -35,21 +35,12 @@ begin
   where j.id = p_job_id;
 
   return query
-    with entry as materialized (
-      select a.occurred_at, a.action, a.actor_principal_id, a.session_role, a.payload, row_number() over () as place
-      from mdm.aa_audit_log a
-      where a.object_type = 'job'
-        and a.object_id = v_object
-        and a.occurred_at between v_from and v_to)
-    select e.occurred_at, e.action, e.actor_principal_id, e.session_role,
-      -- A provider's reply is stored whole, because bounces are matched by it, and may quote a redacted value.
-      case
-        when e.payload ->> 'provider_reply' is null then e.payload
-        else e.payload || jsonb_build_object('provider_reply', (
-          select mdm.redact_texts(p_job_id, array_agg(o.payload ->> 'provider_reply' order by o.place))
-          from entry o)[e.place])
-      end
-    from entry e;
+    select unnest(array_agg(a.occurred_at)), unnest(array_agg(a.action)), unnest(array_agg(a.actor_principal_id)),
+      unnest(array_agg(a.session_role)), unnest(mdm._redact_replies(p_job_id, array_agg(a.payload)))
+    from mdm.aa_audit_log a
+    where a.object_type = 'job'
+      and a.object_id = v_object
+      and a.occurred_at between v_from and v_to;
 end
 $$;
 

@@ -46,8 +46,9 @@ begin
   end if;
 
   return query
-    with nearby as materialized (
-      select a.occurred_at, a.action, a.session_role, a.payload, row_number() over () as place
+    with nearby (occurred_at, action, session_role, payload) as materialized (
+      select unnest(array_agg(a.occurred_at)), unnest(array_agg(a.action)), unnest(array_agg(a.session_role)),
+        unnest(mdm._redact_replies(p_job_id, array_agg(a.payload)))
       from mdm.aa_audit_log a
       where v_partial
         and a.object_type = 'job'
@@ -60,11 +61,7 @@ begin
       from mdm.find_entries(p_job_id) e
       where not v_partial
       union all
-      -- All replies are redacted in one call, because each call reads the job's payload.
-      select n.occurred_at, n.action::text, mdm._audited_login(n.session_role, n.payload),
-        n.payload || jsonb_build_object('provider_reply', (
-          select mdm.redact_texts(p_job_id, array_agg(o.payload ->> 'provider_reply' order by o.place))
-          from nearby o)[n.place])
+      select n.occurred_at, n.action::text, mdm._audited_login(n.session_role, n.payload), n.payload
       from nearby n),
     failure as (
       select least(s.saved_at, v_job.completed_at) as at, f.attempt, s.value ->> 'error' as error,

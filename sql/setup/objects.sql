@@ -626,6 +626,7 @@ set mdm.objects_of_engine = '
   routine _redact 3 jsonb _text int4;
   routine _redact_error 2 int8 text;
   routine _redact_progress 2 int8 jsonb;
+  routine _redact_replies 2 int8 _jsonb;
   routine _redacted_values 3 jsonb _text int4;
   routine _refill_buckets 1 text;
   routine _refund_to_bucket 4 _limit text uuid _timestamptz;
