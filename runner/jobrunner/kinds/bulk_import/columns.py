@@ -77,7 +77,7 @@ class ColumnMatcher:
         found = self._candidates(name)
         return fold(name) not in self.key_names and len(found) == 1 and found[0].data_type in JSON_TYPES
 
-    def no_header(self, rows: Iterable[Sequence[Any]]) -> ImportFileError:
+    def no_header(self, rows: Iterable[Sequence[Any]], *, may_be_data: bool = True) -> ImportFileError:
         """Return the error for a file in which no row names the key column."""
         filled = ([str(cell) for cell in row if cell] for row in rows)
         known = self._known | self.key_names
@@ -91,7 +91,10 @@ class ColumnMatcher:
             )
         if not likeliest:
             return ImportFileError("the file is empty: it needs a header and at least one row")
-        return ImportFileError(f"the file has no column {missing}: set {option} to one of {listed(likeliest)}")
+        advice = f"set {option} to one of {listed(likeliest)}"
+        if may_be_data:
+            advice += "; if that is a row of data, add a header above it instead"
+        return ImportFileError(f"the file has no column {missing}: {advice}")
 
     def key_positions(self, header: Sequence[str]) -> tuple[int, ...]:
         """Return the column of each part of the key. Raises ImportFileError unless each has exactly one."""
@@ -102,7 +105,7 @@ class ColumnMatcher:
             if len(found) > 1:
                 raise ImportFileError(f"the key column {key!r} appears more than once: remove or rename one")
             if not found:
-                raise self.no_header([header])
+                raise self.no_header([header], may_be_data=False)
             if found[0] in positions:
                 raise ImportFileError(f"--key-part names column {key!r} twice: name each column once")
             positions += found

@@ -28,7 +28,7 @@ def read_json(lines: Callable[[], Iterator[str]], matcher: ColumnMatcher, encodi
     )
     header, positions = _columns(records(), matcher)
     if not matcher.score(header):
-        raise matcher.no_header([header])
+        raise matcher.no_header([header], may_be_data=False)
     to_cell = {name: json_text_cell if matcher.takes_json(name) else json_cell for name in positions}
 
     def rows() -> Iterator[Row]:

@@ -90,6 +90,8 @@ def test_unusable_files_store_nothing(conn: Connection, tmp_path: Path) -> None:
         "is empty": b"",
         "cannot be read": tmp_path / "missing",
         "--key to one of 'id', 'name'": b"id;name\n1;A",
+        "if that is a row of data, add a header": b"1001;Hammer;5\n1002;Zange;7",
+        "--key to one of 'id'$": b'{"id": 1}',
         "repeats an earlier column": b"code,name,Name\na,A,B",
         "line 2 is not valid CSV": b'code,name\na,"A\nb,B\n',
         "line 2 contains a NUL": b"code,name\na,\x00",
