@@ -292,8 +292,9 @@ def _change_endpoint(login: Login, verb: str, fields: Mapping[str, str]) -> str:
         resent = login.act(webhooks.resend_deliveries(endpoint_id, reason, event_id=resent_id))
         return webhooks.describe_resending(resent, resent_id)
     event_id = int(fields["event"]) if fields.get("event") else None
+    warnings = webhooks.replay_warnings(endpoint_id, login.ask)
     count = login.act(webhooks.replay_deliveries(endpoint_id, event_id, reason))
-    return webhooks.describe_replay(count, endpoint_id, event_id, login.ask)
+    return " ".join([webhooks.describe_replay(count, endpoint_id, event_id, login.ask), *warnings])
 
 
 def _send_signal(login: Login, verb: str, fields: Mapping[str, str]) -> str:

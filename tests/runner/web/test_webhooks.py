@@ -7,7 +7,7 @@ import pytest
 
 from browser import ADMIN, MONITOR, Browser
 from factories.dashboard import bind
-from factories.jobs import audit, call, claim_one, make_kind, make_tenant
+from factories.jobs import audit, call, claim_one, make_kind, make_tenant, value
 from factories.outbox import make_delivered, make_endpoint, make_events, states, store, take
 from incli import run
 
@@ -173,6 +173,21 @@ def test_command_lists_the_deliveries_of_an_endpoint_that_is_paused_for_ever(gua
     conn.execute("update mdm.aa_webhook_endpoint set paused_until = 'infinity'")
     _, out, _ = run(guarded.dsn(), "webhooks", "deliveries", endpoint, "--json")
     assert [each["next_attempt_at"] for each in json.loads(out)] == [None] * 3
+
+
+@pytest.mark.parametrize("is_gone", [False, True], ids=["by an operator", "by a 410"])
+@pytest.mark.parametrize(("command", "action"), [("replay", "replay-deliveries"), ("resend", "resend-delivery")])
+def test_sending_again_says_that_the_endpoint_is_disabled(dashboard, guarded, conn, endpoint, is_gone, command, action):
+    note = "The endpoint is disabled, and gets nothing until you enable it."
+    conn.execute("update mdm.aa_webhook_endpoint set enabled = false")
+    if is_gone:
+        conn.execute("insert into mdm.aa_webhook_gone (endpoint_id) values (%s)", [endpoint])
+    first, second, _ = value(conn, "select array_agg(event_id) from mdm.aa_webhook_delivery")
+    assert note in run(guarded.dsn(), "webhooks", command, endpoint, f"--event={first}", "--yes")[1]
+    admin = Browser(dashboard).log_in(ADMIN)
+    admin.post(f"/act/{action}", endpoint=endpoint, event=second)
+    assert note in admin.text("/webhooks")
+    assert note in run(guarded.dsn(), "webhooks", "replay", endpoint, "--yes", "--json")[2]
 
 
 def test_replay_says_why_it_did_nothing(guarded, conn, endpoint):

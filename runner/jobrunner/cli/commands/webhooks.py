@@ -114,10 +114,11 @@ def replay(
     call = webhooks.replay_deliveries(endpoint, event, reason, principal(actor))
     with _webhook_session(dsn, "mdm_admin") as session:
         if yes or confirmed(f"replay {f'event {event}' if event else 'the dead deliveries'} to endpoint {endpoint}?"):
+            warnings = webhooks.replay_warnings(endpoint, session.run)
             count = session.run(call)
-            said = webhooks.describe_replay(count, endpoint, event, session.run)
+            said = " ".join([webhooks.describe_replay(count, endpoint, event, session.run), *warnings])
             say(said, {"replayed": count}, as_json=as_json)
-            if as_json and not count:
+            if as_json and (warnings or not count):
                 typer.echo(said, err=True)
 
 

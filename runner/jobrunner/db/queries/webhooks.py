@@ -15,6 +15,7 @@ from jobrunner.db.call import Call, Rows, function_call, value
 COUNT_LIMIT: Final = 1000  # where mdm.list_webhook_endpoints stops counting
 REPLAY_LIMIT: Final = 10_000  # the most that one call of mdm.replay_deliveries accepts
 LIST_LIMIT: Final = 10_000  # the same for mdm.list_webhook_deliveries
+DISABLED: Final = "The endpoint is disabled, and gets nothing until you enable it."
 WHY_NOT_DEAD: Final = {
     "delivered": "was delivered. To send it again, use `jobrunner webhooks resend`, or the endpoint's deliveries page",
     "pending": "is already waiting to be sent",
@@ -156,6 +157,11 @@ def describe_replay(count: int, endpoint_id: UUID, event_id: int | None, ask: Ca
     return f"{said} Event {event_id} was not meant for this endpoint, or was deleted after its retention."
 
 
+def replay_warnings(endpoint_id: UUID, ask: Callable[[Call[list[Any]]], Any]) -> list[str]:
+    """Return the sentence to add to describe_replay if the endpoint is disabled, by a 410 response or an operator."""
+    return [DISABLED for each in ask(endpoint(endpoint_id)) if each.state in ("disabled", "off")]
+
+
 def describe_resending(resent: Resent, event_id: int | None) -> str:
     """Describe the result of resend_deliveries, for one event or for a whole range."""
     said = [f"{_deliveries(resent.deliveries)} will be sent again."]
@@ -167,7 +173,7 @@ def describe_resending(resent: Resent, event_id: int | None) -> str:
         cutoff = resent.retention_cutoff.astimezone().isoformat(" ", "seconds")
         said.append(f"Events from before {cutoff} may be missing, because their retention has ended.")
     if not resent.endpoint_enabled:
-        said.append("The endpoint is disabled, and gets nothing until you enable it.")
+        said.append(DISABLED)
     return " ".join(said)
 
 
