@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from enum import Enum
 from inspect import unwrap
@@ -37,7 +36,7 @@ def _commands(name: str, group: Any) -> Iterator[tuple[str, Any]]:
 
 def _command(name: str, command: Any) -> list[str]:
     context = command.make_context(name, [], resilient_parsing=True)
-    usage = re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), " ".join(command.collect_usage_pieces(context)))
+    usage = " ".join(command.collect_usage_pieces(context))
     parts = [f"## {name}\n", "```text", f"{name} {usage}", "```\n", f"{(command.help or '').strip()}\n"]
     # From Python 3.14, the wrapper that Typer puts around a command lacks its annotations.
     hints = get_type_hints(unwrap(command.callback)) if command.callback else {}

@@ -53,6 +53,7 @@ FailOnDead = Annotated[
     bool, typer.Option("--fail-on-dead", help="With --drain: exit with code 1 if any job was dead-lettered.")
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+KindName = Annotated[str, typer.Argument(help="Job kind, as `jobrunner kinds` lists it.")]
 JobId = Annotated[int, typer.Argument(metavar="ID", min=1, max=ID_MAX, help="Job id.")]
 JobIds = Annotated[list[int], typer.Argument(metavar="ID...", min=1, max=ID_MAX, help="Job ids.")]
 Reason = Annotated[str | None, typer.Option(metavar="TEXT", help="Reason for the audit log.")]

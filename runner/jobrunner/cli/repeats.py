@@ -6,12 +6,13 @@ from collections import Counter
 from typing import Any, Final
 
 import typer
-from typer.core import TyperCommand
+
+from jobrunner.cli.help import PlainHelpCommand
 
 ARGUMENTS: Final = "jobrunner.arguments"
 
 
-class RecordingCommand(TyperCommand):
+class RecordingCommand(PlainHelpCommand):
     """A command that keeps its arguments for `repeated_options`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

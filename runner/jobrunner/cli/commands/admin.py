@@ -11,7 +11,7 @@ import typer
 from psycopg.errors import InsufficientPrivilege
 
 from jobrunner.cli.actions import one_by_one
-from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, JobIds, Reason, Yes, principal
+from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, JobIds, KindName, Reason, Yes, principal
 from jobrunner.cli.job_output import show_reasons
 from jobrunner.cli.output import cell, say
 from jobrunner.cli.session import open_session
@@ -32,7 +32,7 @@ from jobrunner.formatting import instant, pause_effect, signal_value
 
 
 def pause(
-    kind: str,
+    kind: KindName,
     until: Annotated[
         str | None,
         typer.Option(metavar="TIME", help="When to resume: 2h (from now), or ISO 8601 with an offset. Default: never."),
@@ -55,7 +55,7 @@ def pause(
     say(f"{said}\n{pause_effect(kind, stops_jobs=stops_jobs)}", fields, as_json=as_json)
 
 
-def resume(kind: str, actor: Actor = None, dsn: Dsn = None, as_json: AsJson = False) -> None:
+def resume(kind: KindName, actor: Actor = None, dsn: Dsn = None, as_json: AsJson = False) -> None:
     """Resume a paused kind."""
     with open_session(dsn, "mdm_admin") as session:
         session.run(resume_kind(job_kind=kind, actor_principal_id=principal(actor)))
@@ -90,7 +90,7 @@ def cancel(
 
 
 def signal(
-    key: str,
+    key: Annotated[str, typer.Argument(help="The key of the signal.")],
     value: Annotated[
         str | None, typer.Option(metavar="JSON", help="The JSON that the wait returns. Default: null.")
     ] = None,

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from jobrunner.cli.common import AsJson, Dsn
+from jobrunner.cli.common import AsJson, Dsn, KindName
 from jobrunner.cli.output import say
 from jobrunner.cli.payloads import read_payload, read_payloads
 from jobrunner.cli.session import open_session
@@ -22,7 +22,7 @@ OnConflict = StrEnum("OnConflict", ["IGNORE", "IGNORE_WHILE_UNFINISHED", "UPDATE
 
 
 def enqueue(
-    kind: str,
+    kind: KindName,
     payload: Annotated[
         str | None, typer.Option(metavar="JSON", help="JSON object; @FILE reads a file, - reads stdin. Default: {}.")
     ] = None,
