@@ -250,17 +250,18 @@ class Bench:
         rate: float | None = None,
         transactions: int | None = None,
         log: Path | None = None,
+        mode: str = "",
     ) -> Turns:
         """Run a script with pgbench, for some seconds or so many times a client.
 
         With `log`, it writes each transaction's times to a file whose name begins so. It then prepares no statement,
-        because that would add round trips to each client's first transaction.
+        because that would add round trips to each client's first transaction. `mode` overrides the choice of protocol.
         """
         with tempfile.NamedTemporaryFile("w", suffix=".sql") as file:
             file.write(script)
             file.flush()
             command = [str(self.server.bin / "pgbench"), "-n", "-j", "1", "-f", file.name]
-            command += ["-c", str(clients), "-M", "simple" if log or "\\gset" in script else "prepared"]
+            command += ["-c", str(clients), "-M", mode or ("simple" if log or "\\gset" in script else "prepared")]
             command += ["--log", f"--log-prefix={log}"] if log else []
             command += ["-T", str(int(seconds))] if seconds else ["-t", str(transactions)]
             command += ["-R", str(rate)] if rate else []

@@ -19,6 +19,7 @@ from mails import mail
 from noops import drain
 from orm_jobs import orm, orm_backlog, orm_network
 from pickups import pickup
+from plain_sql import plain_sql
 from platform_jobs import platform
 from rates import rates
 from slow_jobs import slow_job
@@ -34,6 +35,7 @@ from writes import computing, distant, network, write
 SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "enqueue": enqueue,
     "drain": drain,
+    "plain-sql": plain_sql,
     "workloads": workloads,
     "waiting": waiting,
     "orm": orm,
