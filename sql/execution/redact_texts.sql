@@ -40,8 +40,8 @@ begin
     cross join lateral unnest(mdm._redacted_values(i.input, k.redact, length(c_all) + c_start_length)) r (text)
     cross join lateral (
       values (r.text),
-        -- In the reason for a dropped result, the runner writes a question mark for each character that is not ASCII.
-        -- Converting a long value in the same way is slow, so do it only if a text has a question mark.
+        -- When the runner explains why it could not store a result, it writes a question mark for each character that
+        -- is not ASCII. Converting a long value in the same way is slow, so do it only if a text has a question mark.
         (case when strpos(c_all, '?') > 0 then regexp_replace(r.text, '[^[:ascii:]]', '?', 'g') end)
       union all
       -- A server may quote an email address in another case. "***=" makes the rest of a pattern literal.

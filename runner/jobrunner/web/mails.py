@@ -50,7 +50,7 @@ def of_search(login: Login, fields: Mapping[str, str], jobs: Sequence[Any]) -> M
     """Return the mails to the address that a search names, or None if it is no search for mail.
 
     `jobs` are the search's results. `suppressed` covers them all, even those that are older than the listed mails.
-    The links that continue a search have `mail_timed_out` after a timeout, so that each does not wait for it again.
+    After a timeout, later pages of the search skip the mail query: their links have `mail_timed_out`.
     """
     found = ADDRESS.fullmatch(fields.get("q", "").strip())
     is_for_mail = fields.get("in", "") in ("", "payload") and fields.get("job_kind", "") in ("", KIND)

@@ -1,6 +1,6 @@
--- No index has an endpoint's deliveries in order, because each webhook would pay for it three times. So the few
--- deliveries of a quiet endpoint are all read and sorted. Those of a busy one are found from the end of the primary
--- key, which at worst reads that index once.
+-- No index has an endpoint's deliveries in order, because each delivery would write to it three times: when it is
+-- created, claimed and recorded. So the few deliveries of a quiet endpoint are all read and sorted. Those of a busy one
+-- are found from the end of the primary key, which at worst reads that index once.
 create or replace function mdm.list_webhook_deliveries(
   p_endpoint_id uuid,
   p_event_id bigint default null,

@@ -104,14 +104,14 @@ def test_overhead_that_varies_keeps_half_the_pace_of_a_steady_one(overhead, targ
 
 @pytest.mark.parametrize("per_row", [ROW, 0.01, 0.05])
 def test_probes_neither_slow_a_local_job_nor_lengthen_its_chunks(per_row):
-    pace, sizes = simulate(1, 0.005, 0.3, per_row)
+    pace, sizes = simulate(seed=1, overhead=0.005, sigma=0.3, per_row=per_row)
     assert pace > 0.95 / per_row
     assert max(sizes[1:]) * per_row < 1.05 * TARGET
 
 
 def test_slow_rows_make_small_chunks_over_a_line_that_varies():
     for seed in range(20):
-        _, sizes = simulate(seed, 0.18, 0.3, 0.05)
+        _, sizes = simulate(seed, overhead=0.18, sigma=0.3, per_row=0.05)
         assert median(sizes) <= 6
 
 

@@ -186,7 +186,10 @@ class ColumnMatcher:
         )
 
     def _positions(self, table: Table, names: Collection[str]) -> set[int]:
-        """Return the columns that have one of these names, except repeats that are renamed by their number."""
+        """Return the columns that have one of these names.
+
+        The name "city" also covers a second column of that name, unless --rename refers to that one as "city (2)".
+        """
         header = table.header
         return {position for position, name in enumerate(header) if _is_among(name, names, header)} | {
             position

@@ -71,13 +71,22 @@ def test_bound_login_sees_only_the_mail_of_its_tenants(conn, monitor, tenant):
         assert listed(monitor, "job_id", **which) == []
 
 
-def test_platforms_own_rows_are_left_out_or_not_taken_for_a_job_of_ours(conn, monitor, tenant):
-    unrelated = enqueue(conn, "reindex", tenant_id=tenant)
+def log_platform_mail(conn, tenant, job_id):
     conn.execute(
         """insert into mdm.aa_email_log (tenant_id, job_id, recipient, status, error)
-           select %s, unnest(array[null, %s::bigint]), %s, 'failed', 'theirs'""",
-        [tenant, unrelated, ADA],
+           values (%s, %s, %s, 'failed', 'theirs')""",
+        [tenant, job_id, ADA],
     )
+
+
+def test_platforms_own_row_without_a_job_is_left_out(conn, monitor, tenant):
+    log_platform_mail(conn, tenant, None)
+    assert listed(monitor, "job_id", address=ADA) == []
+
+
+def test_platforms_own_row_is_not_matched_with_a_job_of_another_kind(conn, monitor, tenant):
+    unrelated = enqueue(conn, "reindex", tenant_id=tenant)
+    log_platform_mail(conn, tenant, unrelated)
     assert listed(monitor, "job_id", "job_status", "error", address=ADA) == [(unrelated, None, None)]
 
 
@@ -170,10 +179,14 @@ def guide(containing):
     return "\n".join(re.findall(r"^mdm[=-]> (.*)", block, re.MULTILINE)) or block
 
 
-def test_guide_sends_the_original_body_again_where_the_hint_warns_of_the_shown_one(conn, monitor, tenant):
+def test_replay_of_a_sent_mail_warns_against_copying_its_redacted_payload(conn, tenant):
     job_id = send(conn, tenant, {ADA: "250 OK"})
     with pytest.raises(Exception, match=r'Do not copy a payload that shows "\[redacted\]"'):
         call(conn, "replay_job", job_id=job_id)
+
+
+def test_guide_sends_the_original_body_again(conn, tenant):
+    job_id = send(conn, tenant, {ADA: "250 OK"})
     value(conn, guide("new_job_id").replace("id = 1", f"id = {job_id}"))
     assert claim_one(conn, "email_send")["payload"] == {"to": [BOB], "subject": SUBJECT, "text": BODY}
 

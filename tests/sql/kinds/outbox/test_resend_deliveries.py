@@ -82,7 +82,7 @@ def test_range_takes_delivered_and_dead_events_by_their_creation(conn, endpoint_
     assert states(conn) == ["pending", "pending", "delivered", "pending"]
 
 
-def test_range_ends_and_sends_each_event_once_while_new_events_are_delivered(conn, tenant, endpoint_id):
+def test_resending_a_range_terminates_while_new_events_arrive(conn, tenant, endpoint_id):
     events = make_delivered(conn, endpoint_id, 5)
     claimed = claim_one(conn, "outbox_dispatch")
     posted, cursor = [], None
