@@ -49,7 +49,8 @@ RULES: dict[str, LiteralString] = {
         cross join lateral aclexplode(coalesce(f.proacl, acldefault('f', f.proowner))) a
         where f.pronamespace = 'mdm'::regnamespace and a.grantee = 0
           and f.proname not in ('job_schema_version', 'require_isolation', 'require_visible_rows',
-            'folded_query', 'folded_vector', '_fold_text', '_folded_text_vector', '_strip_html')""",
+            'folded_query', 'folded_vector',
+            '_fold_text', '_folded_text_vector', '_spellings_of_word', '_strip_html')""",
     # These grant nothing: _redact is pure and a view calls it with the privileges of its reader; the others are
     # called by schedule_cleanup, which is an invoker, with the privileges of its caller.
     "private functions are granted to nobody": """
@@ -60,7 +61,7 @@ RULES: dict[str, LiteralString] = {
           and f.proname not in ('_redact', '_raise', '_check_cron', '_cron_entries')
           -- Writers of ddm_entity compute their vectors with these, which read no table.
           and f.proname not in ('_search_vector', '_default_search_vector', '_truncated_search_vector',
-            '_fold_text', '_folded_text_vector', '_strip_html')
+            '_fold_text', '_folded_text_vector', '_spellings_of_word', '_strip_html')
           and a.grantee not in (f.proowner, 'mdm_owner'::regrole, 'mdm_platform'::regrole)""",
     "no role but the owners may write a table": """
         select format('%s to %s: %s', c.relname, a.grantee::regrole, a.privilege_type)

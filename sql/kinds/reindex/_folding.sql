@@ -4,9 +4,10 @@
 -- Characters are written as escapes, so that the installer's client encoding cannot change them. Text has the collation
 -- ucs_basic, so that the locale cannot either: in Turkish, the lower case of I is not i.
 
--- Returns the words of a text between spaces, with Latin letters in lower case and without accents. Only an umlaut
--- keeps its dots, as U+0308 after the vowel, because it has two spellings.
--- All punctuation becomes spaces. PostgreSQL's parser would take it for part of a path, host name, tag or number.
+-- Returns the words of a text between spaces, with Latin letters in lower case and without accents. Two marks
+-- remain, because each has two spellings: an umlaut's dots, as U+0308 after the vowel, and an apostrophe, where a word
+-- may be split or joined.
+-- Other punctuation becomes spaces. PostgreSQL's parser would take it for part of a path, host name, tag or number.
 create or replace function mdm._fold_text(p_text text)
 returns text
 language plpgsql
@@ -27,19 +28,25 @@ declare
   -- These decompose into letters or digits, which would join the word beside them.
   c_signs constant text := E'\u2116\u2120\u2122';  -- numero, service mark, trade mark
   c_fractions constant text := E'\u00bc-\u00be\u2150-\u215f';
+  c_before_number constant text := E'\u00d8\u00f8\u00ba';  -- often used for "diameter" and "number"
+  c_apostrophes constant text := E'[\u00b4\u02bb\u02bc\u2018\u2019]';
+  c_times constant text := E'([0-9])[xX\u00d7](?=[0-9])';  -- as in M8x40
   -- Accents, and invisible characters such as the soft hyphen.
   c_ignored constant text := E'[\u0300-\u0307\u0309-\u036f\u00ad\u200c-\u200f\u2060-\u206f\ufe00-\ufe0f\ufeff]+';
-  c_separators constant text := E'[\u0001-\u001f!-/:-@[-`{-\u00bf\u00d7\u00f7'  -- of ASCII and Latin-1
-    '\u02b9-\u02ff\u2000-\u2bff\u2e00-\u2e7f'  -- apostrophes, quotes, dashes and symbols
+  c_separators constant text := E'[\u0001-\u001f!-&(-/:-@[-`{-\u00bf\u00d7\u00f7'  -- of ASCII and Latin-1
+    '\u02b9-\u02ff\u2000-\u2bff\u2e00-\u2e7f'  -- quotes, dashes and symbols
     '\u05be\u060c\u061b\u061f\u06d4\u0964\u0965'  -- Hebrew, Arabic and Indic punctuation
     '\u3001-\u3004\u3008-\u3020\u30fb'  -- East Asian punctuation
     '\ufffd\U0001f000-\U0001faff]+';  -- the replacement character, and emoji
   v_text text collate pg_catalog.ucs_basic := p_text;
 begin
+  v_text := regexp_replace(v_text, c_times, E'\\1''x''', 'g');
   if octet_length(v_text) = length(v_text) then
     return regexp_replace(lower(v_text), c_separators, ' ', 'g');
   end if;
-  if v_text ~ concat('[', c_letters, c_ae, c_oe, c_ss, c_th, c_signs, c_fractions, ']') then
+  v_text := regexp_replace(v_text, c_apostrophes, '''', 'g');
+  if v_text ~ concat('[', c_letters, c_ae, c_oe, c_ss, c_th, c_signs, c_fractions, c_before_number, ']') then
+    v_text := regexp_replace(v_text, '[' || c_before_number || '](?=[0-9])', E'\\&''', 'g');
     v_text := translate(v_text, c_letters || c_signs, c_plain_letters || '   ');
     v_text := regexp_replace(v_text, '[' || c_ae || ']', 'ae', 'g');
     v_text := regexp_replace(v_text, '[' || c_oe || ']', 'oe', 'g');
@@ -55,6 +62,7 @@ begin
   if strpos(v_text, E'\u0308') > 0 then
     v_text := regexp_replace(v_text, E'(?<![aou])\u0308', '', 'g');
   end if;
+  v_text := replace(v_text, E'\u03c2', E'\u03c3');  -- the final sigma, which has no capital of its own
   return regexp_replace(v_text, c_separators, ' ', 'g');
 end
 $$;
@@ -73,20 +81,54 @@ declare
     '|div|dl|dt|em|figcaption|figure|font|footer|h[1-6]|head|header|hr|html|i|iframe|img|ins|li|mark|meta|o:p|ol|p|pre'
     '|s|section|small|span|strike|strong|sub|sup|table|tbody|td|tfoot|th|thead|title|tr|u|ul)'
     '(?:[[:space:]][^<>=]*=[^<>]*|[[:space:]]*/?)>';
-  c_punctuation constant text := '&(?:amp|apos|bdquo|bull|copy|deg|euro|[gl]t|hellip|[lr]aquo|[lr][ds]quo|middot'
-    '|[mn]dash|nbsp|plusmn|quot|reg|times|trade|#[0-9]+|#x[0-9a-f]+);';
+  c_punctuation constant text := '&(?:amp|bdquo|bull|copy|deg|euro|[gl]t|hellip|[lr]aquo|[lr]dquo|middot'
+    '|[mn]dash|nbsp|plusmn|quot|reg|times|trade);';
+  c_max_numeric_entities constant int := 200;  -- different ones; each costs a pass over the text
+  v_match text[];
+  v_code int;
   v_text text collate pg_catalog.ucs_basic := p_text;
 begin
+  v_text := regexp_replace(v_text, '<!--.*?-->', ' ', 'g');
+  v_text := regexp_replace(v_text, '<style[ >].*?</style>', ' ', 'gi');
+  v_text := regexp_replace(v_text, '</?su[bp]>|&(?:apos|[lr]squo);', '''', 'gi');  -- CO<sub>2</sub> is also CO2
   v_text := regexp_replace(v_text, c_tag, ' ', 'gi');
   v_text := regexp_replace(v_text, '&([a-z])uml;', E'\\1\u0308', 'gi');
   v_text := regexp_replace(v_text, '&([a-z])(?:acute|caron|cedil|circ|grave|ring|slash|tilde);', E'\\1', 'gi');
-  v_text := replace(replace(v_text, '&szlig;', 'ss'), '&shy;', '');
+  v_text := regexp_replace(v_text, '&(?:([ao]e)lig|sup([123])|shy);', E'\\1\\2', 'gi');
+  v_text := replace(replace(v_text, '&szlig;', 'ss'), '&micro;', E'\u00b5');
+  for i in 1 .. c_max_numeric_entities loop
+    v_match := regexp_match(v_text, '(&#(?:([0-9]{1,7})|x([0-9a-f]{1,6}));)', 'i');
+    exit when v_match is null;
+    v_code := coalesce(v_match[2]::int, ('x' || lpad(v_match[3], 8, '0'))::bit(32)::int);
+    -- chr refuses zero, and the surrogates that follow this range.
+    v_text := replace(v_text, v_match[1], case when v_code between 1 and 55295 then chr(v_code) else ' ' end);
+  end loop;
   return regexp_replace(v_text, c_punctuation, ' ', 'gi');
 end
 $$;
 
--- Returns the vector of a text's folded words. A word with an umlaut is stored twice, as "muller" and "mueller".
--- Folding "ue" to "u" instead would make "Bauer" find "Baur".
+-- Returns the spellings of a folded word, the plainest first: "muller" and "mueller", or "o'brien" and "obrien".
+-- Vectors and queries have them all. Folding "ue" to "u" instead would make "Bauer" find "Baur".
+create or replace function mdm._spellings_of_word(p_word text)
+returns text[]
+language plpgsql
+immutable
+parallel safe
+set search_path = pg_catalog, pg_temp
+as $$
+declare
+  c_plain constant text := replace(p_word, E'\u0308', '');
+  c_with_e constant text := nullif(replace(p_word, E'\u0308', 'e'), c_plain);
+begin
+  return array_remove(array[
+    c_plain,
+    c_with_e,
+    nullif(replace(c_plain, '''', ''), c_plain),
+    nullif(replace(c_with_e, '''', ''), c_with_e)], null);
+end
+$$;
+
+-- Returns the vector of a text's folded words. Their other spellings follow at the end.
 create or replace function mdm._folded_text_vector(p_text text)
 returns tsvector
 language plpgsql
@@ -99,13 +141,17 @@ declare
   -- Folding can lengthen a text. A tsvector holds at most 1 MB, and a folded character takes up to 4 bytes of that.
   c_max_characters constant int := 220000;
   v_text text collate pg_catalog.ucs_basic := mdm._fold_text(p_text);
+  v_words text[];
+  v_word text collate pg_catalog.ucs_basic;
 begin
-  if strpos(v_text, c_dots) > 0 then
-    v_text := array_to_string(replace(v_text, c_dots, '') || array(
-      select replace(w.word, c_dots, 'e')
-      from string_to_table(v_text, ' ') w (word)
-      where strpos(w.word, c_dots) > 0), ' ');
+  v_words := array[replace(v_text, c_dots, '')];  -- the parser splits them at apostrophes
+  if strpos(v_text, c_dots) > 0 or strpos(v_text, '''') > 0 then
+    foreach v_word in array string_to_array(v_text, ' ') loop
+      if strpos(v_word, c_dots) > 0 or strpos(v_word, '''') > 0 then
+        v_words := array_append(v_words, array_to_string((mdm._spellings_of_word(v_word))[2:], ' '));
+      end if;
+    end loop;
   end if;
-  return to_tsvector('pg_catalog.simple', left(v_text, c_max_characters));
+  return to_tsvector('pg_catalog.simple', left(array_to_string(v_words, ' '), c_max_characters));
 end
 $$;

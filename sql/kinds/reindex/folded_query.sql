@@ -10,9 +10,8 @@ as $$
   with spellings as (
     select distinct w.place, q.query::text as query
     from string_to_table(mdm._fold_text(left(p_text, 1000)) collate ucs_basic, ' ') with ordinality w (word, place)
-    cross join (values (''), ('e')) u (umlaut)
-    cross join lateral (select left(replace(w.word, E'\u0308', u.umlaut), 500)) s (spelling)
-    cross join lateral (select plainto_tsquery('simple', nullif(s.spelling, ''))) q (query)
+    cross join lateral unnest(mdm._spellings_of_word(btrim(w.word, ''''))) s (spelling)
+    cross join lateral (select plainto_tsquery('simple', nullif(left(s.spelling, 500), ''))) q (query)
     where numnode(q.query) > 0
   ),
   words as (
@@ -28,4 +27,4 @@ $$;
 comment on function mdm.folded_query(text) is
   'Returns a query for the vectors of mdm.folded_vector. Every word of the text must occur, and the last may be '
   'unfinished. The text has no operators, and never causes an error. Only its first 1,000 characters count. Returns '
-  'NULL, which finds nothing, if it has no word.';
+  'NULL, which finds nothing, if it has no word. Call it in FROM, or a prepared statement may call it for each row.';

@@ -1,5 +1,5 @@
--- The search vector for names and part numbers. The body is in quotes and binds no column, so a platform's table needs
--- entity_key only if this function is registered.
+-- The search vector for names and part numbers. The body is in quotes and binds no column, so a platform remains
+-- free to alter its table.
 create or replace function mdm.folded_vector(p_entity mdm.ddm_entity, p_keys text[])
 returns tsvector
 language plpgsql

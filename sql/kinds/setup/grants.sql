@@ -49,6 +49,7 @@ grant execute on function
   mdm.folded_query(text),
   mdm._fold_text(text),
   mdm._folded_text_vector(text),
+  mdm._spellings_of_word(text),
   mdm._strip_html(text)
 to public;
 -- The trigger of ddm_entity calls these as the writer. Only the last reads a table, and it checks the caller's access.

@@ -175,6 +175,7 @@ set mdm.objects_of_kinds = '
   routine _settle_gin_indexes 0;
   routine _shorten_value 1 jsonb;
   routine _spell_keys 1 aa_import;
+  routine _spellings_of_word 1 text;
   routine _staged_key 2 text uuid;
   routine _start_import 1 aa_import;
   routine _start_or_resume_reindex 2 aa_job uuid;

@@ -104,7 +104,8 @@ def wrong_grants(routines: list[str]) -> Call[Rows]:
            where p.pronamespace = to_regnamespace('mdm')
              and p.proname = any (%(routines)s)
              and p.proname not in ('job_schema_version', 'require_isolation', 'require_visible_rows',
-               'folded_query', 'folded_vector', '_fold_text', '_folded_text_vector', '_strip_html')
+               'folded_query', 'folded_vector', '_fold_text', '_folded_text_vector', '_spellings_of_word',
+               '_strip_html')
            group by p.proname
            having bool_and(pg_catalog.has_function_privilege('public', p.oid, 'execute'))
            union all

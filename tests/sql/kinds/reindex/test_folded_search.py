@@ -32,6 +32,10 @@ CASES = [
     ("<strong>K&uuml;hlschrank</strong>", ["Kühlschrank", "Kuehlschrank"], ["strong", "uuml"]),
     ('<P class="x">Caf&eacute;<br/>gro&szlig;&nbsp;&amp;&#160;gut</P>', ["cafe groß gut"], ["class", "br", "amp"]),
     ("Black&Decker; Bosch", ["Decker"], []),
+    ("M&#252;ller K&#xFC;hl &#0;&#xD800;&#9999999; C&oelig;ur 5 m&sup2;", ["Mueller Kühl coeur m2"], ["252"]),
+    ("<!-- wp -->CO<sub>2</sub><style>p {color: red}</style> gas<!-- wp -->", ["CO2 gas", "co 2"], ["wp", "red"]),
+    ("L\u2019Oréal McDonalds Müller's", ["Loreal oreal", "McDonald's", "Mueller Muellers Mullers l"], []),
+    ("Schraube M8x40 Ø12", ["M8 Schraube", "M8x", "M8\u00d740", "M8 x 40", "12", "Ø 12", "Ø12"], ["M8x50"]),
     ("Baur", ["Baur"], ["Bauer"]),
     ("Citroën Việt Timișoara İSTANBUL", ["Citroen Viet Timisoara istanbul"], ["Citroeen"]),
     ("Kühl\u00adschrank\u00a0O\u2019Brien", ["Kühlschrank O'Brien"], []),
@@ -84,6 +88,9 @@ def test_vectors_stay_as_released(conn):
         "'1':12 '11':3A '12':14 '2':13 '47':2A '5':11,15 'aert':4A 'art':1A 'grosse':9 'kuehl':19 'kuhl':5 'lodz':16 "
         "'mueller':20 'muller':7 'oeuvre':6 'soehne':21 'sohne':8 'str':10 'москва':17 '東京':18"
     )
+    assert value(conn, f"select {VECTOR}::text", entity("O'Brien M8x40 Ø12")) == (
+        "'12':7 '40':5 'brien':2 'm8':3 'm8x40':9 'o':1,6 'o12':10 'obrien':8 'x':4"
+    )
 
 
 @pytest.mark.parametrize("typed", ["4711", "ART 2026", "ART-2026-47"])
@@ -121,6 +128,8 @@ LONG = {
     "longer in lower case": "repeat(chr(570), 1000)",
     "accents alone": "repeat(chr(769) || chr(790), 50000)",
     "open tags": "repeat('<a x=', 20000)",
+    "open comments": "repeat('<!-- <style ', 9000)",
+    "entities": "(select string_agg('&#' || n || ';', '') from generate_series(1, 20000) n)",
     "many values": "array(select generate_series(1, 200000))",
     "huge numbers": "array_fill('1e131000'::jsonb, array[10000])",
 }
