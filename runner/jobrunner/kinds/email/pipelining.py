@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 import smtplib
+import socket
 import time
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Final
 
 # Each try can cost a timeout. The pause ends because a lost connection may have had another cause.
@@ -32,6 +34,7 @@ class Pipelining:
         """
         try:
             smtp.send("".join(f"{command}\r\n" for command in commands))
+            _acknowledge_at_once(smtp)
             replies = [smtp.getreply() for _ in commands]
         except OSError as error:  # that includes the errors of smtplib, which reports a timeout as a lost connection
             if not has_worked or isinstance(error.__context__, TimeoutError):
@@ -42,3 +45,13 @@ class Pipelining:
             self._failed_at = self._clock()
             raise smtplib.SMTPResponseException(*first_refusal)
         return replies
+
+
+def _acknowledge_at_once(smtp: smtplib.SMTP) -> None:
+    """Keep Linux from delaying TCP's acknowledgements by 40 ms, until the next write.
+
+    A server that uses Nagle's algorithm holds back its further replies until the first one is acknowledged.
+    """
+    if smtp.sock is not None and hasattr(socket, "TCP_QUICKACK"):
+        with suppress(OSError):
+            smtp.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)

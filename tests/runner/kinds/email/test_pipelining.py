@@ -1,5 +1,8 @@
 """MAIL, RCPT and DATA share a round trip if the server allows it. That changes no outcome."""
 
+import os
+import smtplib
+import socket
 from dataclasses import dataclass, field
 
 import pytest
@@ -125,3 +128,11 @@ def test_lost_reply_to_a_message_is_not_repeated_in_a_new_session(conn, tenant, 
     with pytest.raises(MailUnknown):
         run(email_send, conn, claimed_email(conn, tenant, *TO))
     assert box.addressees == TO[:2]
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_QUICKACK"), reason="only Linux has this option")
+def test_pipelined_replies_are_acknowledged_without_delay(box):
+    with smtplib.SMTP("127.0.0.1", int(os.environ["JOBRUNNER_SMTP_PORT"]), "example.org") as smtp:
+        smtp.ehlo()
+        pipelining.Pipelining().exchange(smtp, ["MAIL FROM:<mdm@example.org>", f"RCPT TO:<{TO[0]}>"], has_worked=False)
+        assert smtp.sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK)
