@@ -100,6 +100,13 @@ def test_listed_networks_are_reached_directly_and_without_the_proxys_password(se
     assert ["proxy-authorization" in request.headers for request in server.received] == [True, False, False] * 2
 
 
+@pytest.mark.parametrize("proxy", ["http://runner:hidden[@127.0.0.1:3128", "http://runner:hidden@127.0.0.1:99999"])
+def test_malformed_proxy_is_refused_without_quoting_its_password(proxy):
+    with pytest.raises(UsageError, match=r"JOBRUNNER_WEBHOOK_PROXY .* percent-encode") as refused:
+        post_all([], PROXY=proxy)
+    assert "hidden" not in str(refused.value)
+
+
 def test_no_proxy_allows_nothing(server):
     for result in post(server, "erp.example", "127.0.0.1", NO_PROXY="127.0.0.1"):
         assert "not a public address" in result.error
