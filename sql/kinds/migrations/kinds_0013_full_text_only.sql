@@ -8,7 +8,7 @@ call pg_temp.if_stand_in('mdm.ddm_entity_type_attribute', $$
     c_table constant regclass := 'mdm.ddm_entity_type_attribute';
     v_trigger record;
   begin
-    call pg_temp.lock_table(c_table);
+    call pg_temp.lock_table('mdm.ddm_entity_type_attribute');
     if not exists (select from pg_catalog.pg_attribute a where a.attrelid = c_table and a.attname = 'full_text_only')
     then
       alter table mdm.ddm_entity_type_attribute add column full_text_only boolean default false;
