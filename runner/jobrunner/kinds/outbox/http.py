@@ -17,7 +17,7 @@ from aiohttp.http import HttpProcessingError
 from jobrunner.errors import UsageError
 from jobrunner.kinds.outbox.connector import Connector, Exchange, IdleConnections, current_exchange
 from jobrunner.kinds.outbox.guard import Guard, Resolve, resolve
-from jobrunner.kinds.outbox.proxy import choose_proxy
+from jobrunner.kinds.outbox.proxy import check_proxy_url, choose_proxy
 from jobrunner.kinds.outbox.target import Target, parse_target
 from jobrunner.kinds.outbox.webhook import Answer, WebhookSettings, retry_after_seconds, signed
 
@@ -40,7 +40,8 @@ class HttpPoster:
     """A Poster. One is enough for an event loop; it keeps its connections until the loop ends."""
 
     def __init__(self, settings: WebhookSettings, resolve: Resolve = resolve) -> None:
-        _check_proxy_url(settings.proxy)
+        if settings.proxy:
+            check_proxy_url(settings.proxy)
         self._settings = settings
         self._guard = Guard(settings.allowed, resolve, direct=settings.no_proxy if settings.proxy else None)
         tls = _tls(settings.ca_file)
@@ -121,15 +122,6 @@ async def _shared_session(
     ) as session:
         while True:
             yield session
-
-
-def _check_proxy_url(proxy: str | None) -> None:
-    """Raise UsageError if it does not parse. aiohttp would quote its password in the error of every delivery."""
-    if proxy:
-        try:
-            parse_target(proxy)
-        except ValueError as error:
-            raise UsageError(f"JOBRUNNER_WEBHOOK_PROXY is invalid: {error}") from None
 
 
 def _tls(ca_file: str | None) -> ssl.SSLContext:

@@ -1,17 +1,30 @@
-"""Decides whether a post goes through the operator's proxy."""
+"""Checks the URL of the operator's proxy, and decides whether a post goes through it."""
 
 from __future__ import annotations
 
 import re
 from typing import Final
 
+from jobrunner.errors import UsageError
 from jobrunner.kinds.outbox.guard import ConnectError, Guard, UnknownName
+from jobrunner.kinds.outbox.target import parse_target
 from jobrunner.kinds.outbox.webhook import PROXY_RESOLVES, WebhookSettings
 
+# It has no path, query or fragment: a password with `/`, `?` or `#` would otherwise turn the user into the host.
+PROXY_URL: Final = re.compile(r"https?://([^\s/?#@]+@)?([\w.-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?/?")
 LABEL: Final = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
 MAX_NAME_CHARACTERS: Final = 253
 # What the hosts files of Linux distributions call localhost. The proxy may have a name that the runner lacks.
 LOCALHOST: Final = re.compile(r"(.+\.)?localhost|localhost[46]?(\.localdomain[46]?)?|ipv?6-(localhost|loopback)", re.I)
+
+
+def check_proxy_url(proxy: str) -> None:
+    """Raise UsageError if the URL is malformed. aiohttp would quote its password in the error of every delivery."""
+    if not PROXY_URL.fullmatch(proxy) or not _parses(proxy):
+        raise UsageError(
+            "JOBRUNNER_WEBHOOK_PROXY must be a URL such as http://user:password@proxy.internal:3128; "
+            "check its host and port, and percent-encode the password"
+        )
 
 
 async def choose_proxy(host: str, settings: WebhookSettings, guard: Guard) -> str | None:
@@ -27,6 +40,14 @@ async def choose_proxy(host: str, settings: WebhookSettings, guard: Guard) -> st
             raise ConnectError(f"{error}; if only the proxy can resolve it, set {PROXY_RESOLVES}=true") from error
         return settings.proxy
     return None if all(guard.is_direct(address["host"]) for address in addresses) else settings.proxy
+
+
+def _parses(url: str) -> bool:
+    try:
+        parse_target(url)
+    except ValueError:
+        return False
+    return True
 
 
 def _may_leave_to_proxy(host: str) -> bool:

@@ -62,15 +62,12 @@ class WebhookSettings:
         per_endpoint = number(environ, "JOBRUNNER_WEBHOOK_PER_ENDPOINT", 8)
         if not 1 <= per_endpoint <= 1000:
             raise UsageError("JOBRUNNER_WEBHOOK_PER_ENDPOINT must be between 1 and 1000")
-        proxy = optional(environ, "JOBRUNNER_WEBHOOK_PROXY")
-        if proxy and not re.fullmatch(r"https?://([^\s/?#@]+@)?([\w.-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?/?", proxy):
-            raise UsageError("JOBRUNNER_WEBHOOK_PROXY must be a URL such as http://proxy.internal:3128")
         return cls(
             timeout_seconds=min(number(environ, "JOBRUNNER_WEBHOOK_TIMEOUT_SECONDS", 15.0), 3600.0),
             per_endpoint=int(per_endpoint),
             allowed=_networks(environ, "JOBRUNNER_WEBHOOK_ALLOW"),
             ca_file=optional(environ, "JOBRUNNER_WEBHOOK_CA_FILE"),
-            proxy=proxy,
+            proxy=optional(environ, "JOBRUNNER_WEBHOOK_PROXY"),
             no_proxy=_networks(environ, NO_PROXY),
             proxy_resolves=flag(environ, PROXY_RESOLVES),
         )

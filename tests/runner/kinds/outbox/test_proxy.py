@@ -100,7 +100,16 @@ def test_listed_networks_are_reached_directly_and_without_the_proxys_password(se
     assert ["proxy-authorization" in request.headers for request in server.received] == [True, False, False] * 2
 
 
-@pytest.mark.parametrize("proxy", ["http://runner:hidden[@127.0.0.1:3128", "http://runner:hidden@127.0.0.1:99999"])
+@pytest.mark.parametrize(
+    "proxy",
+    [
+        *(f"http://runner:hidden{character}@127.0.0.1:3128" for character in "[\\/?#@ "),
+        "http://runner:1/hidden@127.0.0.1:3128",
+        "http://runner:hidden@127.0.0.1:99999",
+        "runner:hidden@127.0.0.1:3128",
+        "socks5://proxy",
+    ],
+)
 def test_malformed_proxy_is_refused_without_quoting_its_password(proxy):
     with pytest.raises(UsageError, match=r"JOBRUNNER_WEBHOOK_PROXY .* percent-encode") as refused:
         post_all([], PROXY=proxy)
