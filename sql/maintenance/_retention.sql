@@ -65,6 +65,51 @@ begin
 end
 $$;
 
+-- Deletes locked jobs whose retention has ended, and returns the count. If that fails, only the jobs of the kinds that
+-- fail stay, with a warning.
+create or replace function mdm._purge_locked(p_job_ids bigint[])
+returns int
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+-- An open transaction may have discarded a job that waits for one of these, and so locked its items. The rest of
+-- maintenance must not wait for that transaction.
+set lock_timeout = '500ms'
+set jit = off
+as $$
+declare
+  v_kind record;
+  v_count int := cardinality(p_job_ids);
+begin
+  begin
+    perform mdm._delete_jobs(p_job_ids, 'retention', null);
+  exception
+    when others then
+      -- Done jobs form their own groups, because a cleanup function can fail only for the others.
+      for v_kind in
+        select j.job_kind, array_agg(j.id order by j.id) as ids
+        from mdm.aa_job j
+        where j.id = any (p_job_ids)
+        group by j.job_kind, j.status = 'done'
+      loop
+        begin
+          perform mdm._delete_jobs(v_kind.ids, 'retention', null);
+        exception
+          when others then
+            raise warning 'jobs of kind % cannot be purged: %', v_kind.job_kind, sqlerrm using errcode = sqlstate;
+            v_count := v_count - cardinality(v_kind.ids);
+            perform mdm._forget_scan('retention');  -- or cleanup_step would go on behind these jobs
+        end;
+      end loop;
+  end;
+  if v_count = cardinality(p_job_ids) then
+    perform mdm.note_upkeep('purge', v_count);
+  end if;
+  return v_count;
+end
+$$;
+
 -- Deletes up to p_limit jobs that ended before p_ended_before, and whose kind's retention has ended since p_since.
 -- Returns the count.
 -- Within each kind and status, the oldest jobs go first. A NULL or negative retention keeps them forever. A dead or
@@ -86,7 +131,6 @@ declare
   c_now constant timestamptz := clock_timestamp();
   v_kind record;
   v_ids bigint[] := array[]::bigint[];
-  v_all_deleted boolean := true;
 begin
   for v_kind in
     select k.job_kind, k.strict_order, s.status, t.completed_since, t.completed_before
@@ -154,33 +198,6 @@ begin
       end;
     exit when cardinality(v_ids) >= p_limit;
   end loop;
-
-  begin
-    perform mdm._delete_jobs(v_ids, 'retention', null);
-  exception
-    when others then
-      -- A kind's cleanup function failed for its dead jobs, perhaps on a lock. Retry in groups, so that only those jobs
-      -- stay.
-      for v_kind in
-        select j.job_kind, array_agg(j.id order by j.id) as ids
-        from mdm.aa_job j
-        where j.id = any (v_ids)
-        group by j.job_kind, j.status = 'done'
-      loop
-        begin
-          perform mdm._delete_jobs(v_kind.ids, 'retention', null);
-        exception
-          when others then
-            raise warning 'jobs of kind % cannot be purged: %', v_kind.job_kind, sqlerrm using errcode = sqlstate;
-            v_all_deleted := false;
-            perform mdm._forget_scan('retention');  -- or cleanup_step would go on behind these jobs
-            v_ids := array(select i.id from unnest(v_ids) i (id) where i.id <> all (v_kind.ids));
-        end;
-      end loop;
-  end;
-  if v_all_deleted then
-    perform mdm.note_upkeep('purge', cardinality(v_ids));
-  end if;
-  return cardinality(v_ids);
+  return mdm._purge_locked(v_ids);
 end
 $$;

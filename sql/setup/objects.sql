@@ -587,6 +587,7 @@ set mdm.objects_of_engine = '
   routine _purge_audit_log 3 timestamptz text int4;
   routine _purge_jobs 3 int4 timestamptz timestamptz;
   routine _purge_lock_class 0;
+  routine _purge_locked 1 _int8;
   routine _purge_signals 1 int4 timestamptz;
   routine _purge_table 2 text int4;
   routine _purge_tenant 4 uuid text uuid bool;

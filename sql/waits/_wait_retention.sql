@@ -40,8 +40,9 @@ begin
       j.completed_at
     from mdm.aa_job j
     cross join lateral mdm._ending_of_job(j.id) e
-    where j.id = i.child_id and j.completed_at is not null and (i.wait_no > 0 or j.status = 'done'))
-  where i.child_id = any (v_awaited);
+    where j.id = i.child_id and j.completed_at is not null)
+  where i.child_id = any (v_awaited)
+    and (i.wait_no > 0 or not mdm._may_still_run(i.child_id));
   perform mdm._note_ends(v_awaited);
 end
 $$;
@@ -107,6 +108,7 @@ language plpgsql
 set enable_seqscan = off
 set enable_bitmapscan = off
 set plan_cache_mode = force_generic_plan
+set lock_timeout = '500ms'  -- as in _purge_locked
 set jit = off
 as $$
 declare
