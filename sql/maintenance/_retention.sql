@@ -65,8 +65,8 @@ begin
 end
 $$;
 
--- Deletes locked jobs whose retention has ended, and returns the count. If that fails, only the jobs of the kinds that
--- fail stay, with a warning.
+-- Deletes locked jobs whose retention has ended, and returns the count. If that fails, the jobs of the kinds that fail
+-- stay, with a warning. They use up the next purge's limit again, so other kinds' jobs may have to wait too.
 create or replace function mdm._purge_locked(p_job_ids bigint[])
 returns int
 language plpgsql

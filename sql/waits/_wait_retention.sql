@@ -42,7 +42,7 @@ begin
     cross join lateral mdm._ending_of_job(j.id) e
     where j.id = i.child_id and j.completed_at is not null)
   where i.child_id = any (v_awaited)
-    and (i.wait_no > 0 or not mdm._may_still_run(i.child_id));
+    and (i.wait_no > 0 or (select j.status = 'done' from mdm.aa_job j where j.id = i.child_id));
   perform mdm._note_ends(v_awaited);
 end
 $$;
