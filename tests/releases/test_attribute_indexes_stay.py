@@ -16,7 +16,7 @@ from servers.cluster import ROOT, running_server
 from sessions import background, result
 
 LAST_WITH_OLD_FORM = "c01d71da"
-GUIDE = ROOT / "docs/built-in-jobs/index-builds.md"
+GUIDE = ROOT / "docs/reference/built-in-jobs.md"
 LOGINS = "create role runner login in role mdm_worker; create role indexer login in role mdm_indexer"
 INDEXES = """select c.oid, c.relnatts from pg_class c join pg_index i on i.indexrelid = c.oid
     where c.relname ~ '^ix_entity_(attribute_|old)' and i.indisvalid order by c.oid"""
