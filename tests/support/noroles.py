@@ -19,6 +19,7 @@ OWNER = "owner_of_all"
 NOT_APPLICABLE = {
     "test_set_default_rate_limits_needs_the_admin_role",
     "test_schedule_cleanup_is_idempotent_and_ticks",
+    "test_schedule_cleanup_repairs_copied_entries_and_switches_none_on",
     "test_schedule_cleanup_refuses_roles_that_could_not_do_it",
     "test_cancel_job_can_be_granted_alone_and_respects_tenants",
     "test_bound_login_keeps_the_order_and_sees_only_its_own_blocked_keys",

@@ -11,6 +11,7 @@ import pytest
 from devkit import devserver
 from devkit.devserver import Server
 from factories.jobs import age, call, enqueue, make_job, refused, rows, status, value
+from installed import notices_of
 from runnerkit import eventually
 from sqlcoverage import sql_coverage
 
@@ -76,6 +77,44 @@ def test_schedule_cleanup_is_idempotent_and_ticks(
     assert value(admin, "select mdm.unschedule_cleanup()") == 5
     assert value(admin, "select mdm.unschedule_cleanup()") == 0
     assert scheduled(owner) == [("sql_jobs", "test_mdm_admin")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", ["database = 'production'", "nodeport = nodeport + 1"])
+def test_schedule_cleanup_repairs_copied_entries_and_switches_none_on(
+    cron_dsn: str, connect: Callable[..., Connection], change: str
+) -> None:
+    admin, owner = connect(role="mdm_admin", dsn=cron_dsn), connect(dsn=cron_dsn)
+    owner.execute("grant usage on schema cron to mdm_admin")
+    call(admin, "schedule_cleanup")
+    admin.execute("select cron.schedule('other', '0 0 1 1 *', 'select 1')")
+    owner.execute("select cron.schedule('mdm_cleanup', '0 0 1 1 *', 'select 1')")
+    owner.execute("update cron.job set active = false where jobname = 'mdm_schedules'")
+    entries = "select jobname, username, command, database, nodeport, active from cron.job order by 1, 2"
+    original = rows(owner, entries)
+    owner.execute(f"update cron.job set {change}".encode())
+    warnings = notices_of(admin)
+
+    def left_elsewhere() -> list[tuple[str, str]]:
+        found = rows(owner, entries)
+        assert [row["active"] for row in found] == [row["active"] for row in original]
+        return [(row["jobname"], row["username"]) for row in found if row not in original]
+
+    not_ours = [("mdm_cleanup", owner.info.user), ("other", "test_mdm_admin")]
+    call(admin, "schedule_cleanup")
+    assert set(left_elsewhere()) == {*not_ours, ("mdm_schedules", "test_mdm_admin")}
+    [warning] = warnings
+    assert "mdm_schedules is switched off" in warning
+
+    owner.execute("grant execute on function cron.schedule_in_database to mdm_admin")
+    call(admin, "schedule_cleanup")
+    owner.execute("revoke execute on function cron.schedule_in_database from mdm_admin")
+    assert left_elsewhere() == not_ours
+
+    repaired = rows(owner, "select * from cron.job order by jobid")
+    call(admin, "schedule_cleanup")
+    assert rows(owner, "select * from cron.job order by jobid") == repaired
+    assert warnings == [warning]
 
 
 @pytest.mark.slow
