@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from uuid import uuid4
 
+import psycopg
 import pytest
 
 from factories.jobs import (
@@ -87,3 +88,24 @@ def test_older_generation_can_be_replayed_once_the_newer_is_gone(conn: Connectio
     newer = enqueue(conn, idempotency_key="k", on_conflict="update", available_at=datetime(2090, 1, 1, tzinfo=UTC))
     call(conn, "discard_job", job_id=newer)
     replay(conn, older)
+
+
+def test_superseded_job_may_be_discarded_only_once_the_newer_one_is_done(conn: Connection) -> None:
+    older = make_job(conn, "dlq", idempotency_key="k")["id"]
+    newer = enqueue(conn, idempotency_key="k", on_conflict="update")
+
+    def advice() -> str:
+        with pytest.raises(psycopg.Error, match="is superseded") as raised:
+            replay(conn, older)
+        return raised.value.diag.message_hint.removeprefix("A newer job has the same idempotency key. ")
+
+    assert advice() == f"Keep job {older} until the newer job is done."
+    fail(conn, claim_one(conn), retryable=False)
+    assert advice() == f"Replay job {newer} instead."
+    replay(conn, newer)
+    running = claim_one(conn)
+    assert advice() == f"Keep job {older} until the newer job is done."
+    finish(conn, running)
+    assert advice() == f"It is done, so you can discard job {older}."
+    call(conn, "discard_job", job_id=older)
+    assert value(conn, "select array_agg(status::text) from mdm.aa_job") == ["done"]
