@@ -33,7 +33,7 @@ begin
   from unnest(v_kinds) u (kind)
   where mdm._settings_with(u.kind, '{}') is null;
   if v_unknown is not null then
-    perform mdm._raise('MJ003', format('unknown job kind %s', v_unknown), null, 'Register it with mdm.set_job_kind.');
+    perform mdm._raise('MJ003', format('unknown job kind %s', v_unknown), null, 'Check the name in mdm.v_job_kind, or register the kind first.');
   end if;
   if p_tenant_id <> all (mdm.bound_tenants()) then
     perform mdm._raise('MJ007', format('this login is not bound to tenant %s', p_tenant_id), null,
@@ -43,7 +43,7 @@ begin
   if not found or jsonb_typeof(v_metadata) <> 'object' then
     perform mdm._raise('MJ005',
       format('no tenant %s whose metadata is a JSON object', coalesce(p_tenant_id::text, 'NULL')), null,
-      'Insert the tenant into mdm.aa_tenant first.');
+      'Check the id and the metadata in mdm.aa_tenant, or create the tenant first.');
   end if;
 
   v_set := case when jsonb_typeof(v_metadata -> 'rate_limit') = 'object' then v_metadata -> 'rate_limit' else '{}' end;

@@ -1,6 +1,7 @@
 """Several Celery applications in one database."""
 
 import logging
+import re
 from contextlib import ExitStack
 
 import pytest
@@ -15,6 +16,7 @@ from jobrunner.celery import attach
 from jobrunner.cli.commands.kinds import show_registered
 from jobrunner.deploy.registration import log_outcome, register
 from jobrunner.selection import choose
+from servers.cluster import ROOT
 
 CLEANUP = "beat:celery.backend_cleanup"
 
@@ -122,7 +124,7 @@ def test_commands_print_the_whole_outcome(deploy, capsys):
     task = "crm.reports.tasks.send_nightly_summary_to_account_managers"
     crm = deploy("crm", tasks=[task])
     show_registered(crm.registered, as_json=False)
-    assert f"('billing', '{{}}')`; description changed to Sends {task}" in capsys.readouterr().out
+    assert f"#several-applications-in-one-database; description changed to Sends {task}" in capsys.readouterr().out
 
 
 def test_applications_without_a_name_differ_in_their_default_queue(deploy):
@@ -215,9 +217,12 @@ def test_old_and_new_runners_may_restart_during_a_rename(deploy):
     assert not reported(deploy("store", tasks=["report"]))
 
 
-def test_statement_in_the_warning_forgets_a_former_name(deploy, conn):
-    deploy("ada's shop", tasks=["shop.report"], cleans_up=True)
-    conn.execute(dict(deploy("store").registered)["mail"].split("`")[1])
+def test_statement_in_the_manual_forgets_a_former_name(deploy, conn):
+    deploy("shop", tasks=["shop.report"], cleans_up=True)
+    assert "mail" in reported(deploy("store"))
+    assert CLEANUP in schedules(conn)
+    [statement] = re.findall(r"`(select mdm.describe_application.*?)`", (ROOT / "docs/reference/celery.md").read_text())
+    conn.execute(statement)
     deploy("store")
     assert CLEANUP not in schedules(conn)
 
