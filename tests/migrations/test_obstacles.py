@@ -138,6 +138,11 @@ def sql_in(report):
     return re.findall(r"^  (\w.*;)$", report, re.MULTILINE)
 
 
+def renames_in(report):
+    """Return the renames, which are comments so that pasting the report breaks no application."""
+    return re.findall(r"^  -- (alter .* rename to .*;)$", report, re.MULTILINE)
+
+
 def refusal(attempt, dsn, **options):
     with pytest.raises(SchemaError) as raised:
         attempt(dsn, **options)
@@ -175,6 +180,10 @@ def test_first_installation_lists_everything_and_its_sql_clears_the_way(pg_serve
     assert value(conn, "select count(*) from mdm.aa_principal") == 0
 
     for statement in sql_in(reports[0]):
+        conn.execute(statement)
+    assert value(conn, "select status from mdm.aa_job") == "queued", "the platform still finds its objects"
+    assert value(conn, "select mdm.enqueue_job('a', '{}')") == 1
+    for statement in renames_in(reports[0]):
         conn.execute(statement)
     left = refusal(schema.check, empty_dsn)
     assert "has 3 obstacles" in left
@@ -280,7 +289,7 @@ def test_without_roles_the_logins_own_objects_are_not_taken_for_ours(owner_dsn, 
     report = refusal(schema.migrate, owner_dsn, no_roles=True)
     taken = ["table mdm.aa_job has", "function mdm.job_schema_revision() has", "type mdm.job_status has"]
     assert_lists(report, {"The engine": taken})
-    for statement in sql_in(report):
+    for statement in renames_in(report):
         conn.execute(statement)
     schema.migrate(owner_dsn, no_roles=True)
     assert "uses none of the other tables in schema mdm. It creates empty stand-ins for these: aa_audit" in caplog.text

@@ -62,7 +62,7 @@ def test_upgrade_warns_of_a_table_of_the_kinds_and_refuses_one_of_the_engine(emp
         alter table mdm.aa_audit_log enable row level security; {POLICY.format("aa_audit_log")}
         create policy narrow on mdm.aa_audit_log as restrictive for insert with check (tenant_id is not null);
         create policy append_only on mdm.aa_audit_log as restrictive for delete using (false)""")
-    with pytest.raises(SchemaError, match=r"(?s)has 1 obstacle.*Run: alter policy narrow on mdm\.aa_audit_log to <"):
+    with pytest.raises(SchemaError, match=r"(?s)has 1 obstacle.*Needs: alter policy narrow on mdm\.aa_audit_log to <"):
         schema.migrate(empty_dsn)
 
 
@@ -101,6 +101,8 @@ def test_without_roles_only_a_forced_policy_hides_rows_and_it_stays_forced(owner
     conn.execute("alter table mdm.aa_tenant force row level security")
     with refused("MJ007", match='hides rows of mdm.aa_tenant from "Shop Owner"'):
         enqueue(conn, "cleanup_jobs", tenant_id=tenant)
-    policy = r'create policy mdm_jobs on mdm\.aa_tenant to "Shop Owner" using \(true\) /\* your application then sees'
-    with pytest.raises(SchemaError, match=policy):
+    with pytest.raises(SchemaError, match=r"sees all rows too: see docs/\S+#row-level-security") as refusal:
         schema.migrate(owner_dsn, engine_only=True, no_roles=True)
+    assert "create policy" not in str(refusal.value), "it would lift the application's own row-level security"
+    conn.execute('create policy mdm_jobs on mdm.aa_tenant to "Shop Owner" using (true)')
+    schema.migrate(owner_dsn, engine_only=True, no_roles=True)

@@ -51,7 +51,7 @@ def find_obstacles(conn: Connection) -> list[Obstacle]:
 
 
 def find_hidden_rows(conn: Connection) -> list[tuple[str, str]]:
-    """Run the installer's check of policies, as any login can. Return each problem with the SQL that cures it."""
+    """Run the installer's check of policies, as any login can. Return each problem with its remedy."""
     with conn.transaction(force_rollback=True):
         contract = phase_files("inventory", engine_only=not bookkeeping.has_kinds(conn))
         bookkeeping.configure(conn, {"mdm.owner": losses(conn).owner, "mdm.obstacles": "[]"})

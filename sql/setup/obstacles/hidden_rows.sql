@@ -4,6 +4,7 @@
 --
 -- Its parameters are the table (regclass), the role (name), which need not exist yet, and the commands (text[]) among
 -- select, insert, update and delete. It returns a problem and a remedy for each change that the platform must make.
+-- The remedy is SQL only if it cannot show the application's own roles more rows, and otherwise says what is needed.
 --
 -- Only the expression `true` counts as letting every row through. Any other may depend on a setting, on the data or on
 -- the reader of a view. Setting row_security to off would be no test, because it fails even under such a policy.
@@ -56,16 +57,18 @@ set local mdm.hidden_rows_query = $query$
     where not s.is_exempt
     group by s.id, s.name, s.reader, n.code, n.is_check)
   select format('row-level security hides rows of %s from %I', c.name, c.reader) as problem,
-    format('create policy %I on %s to %I using (true)%s;', (
-      select f.name
-      from generate_series(1, 100) n (number)
-      cross join concat('mdm_jobs', '_' || nullif(n.number, 1)) f (name)
-      where not exists (select from pg_catalog.pg_policy p where p.polrelid = c.id and p.polname = f.name::name)
-      order by n.number
-      limit 1), c.name, c.reader,
+    case when c.reader = 'mdm_owner'
+      then format('create policy %I on %s to mdm_owner using (true);', (
+        select f.name
+        from generate_series(1, 100) n (number)
+        cross join concat('mdm_jobs', '_' || nullif(n.number, 1)) f (name)
+        where not exists (select from pg_catalog.pg_policy p where p.polrelid = c.id and p.polname = f.name::name)
+        order by n.number
+        limit 1), c.name)
       -- Without roles, or behind a view, the reader is one of the application's own roles.
-      case when c.reader <> 'mdm_owner' then ' /* your application then sees all rows too, if it uses this role */' end
-    ) as remedy
+      else format('a policy for %I, under which every client that uses this role sees all rows too: see '
+        'docs/built-in-jobs/platform-tables.md#row-level-security', c.reader)
+    end as remedy
   from clause c
   where c.is_open is not true
   union
@@ -76,7 +79,7 @@ set local mdm.hidden_rows_query = $query$
   union
   -- The tenant policies read these two tables for every reader of our views.
   select format('the view %s lets row-level security hide rows of %s from each login', s.invoker_view, s.name),
-    format('alter view %s set (security_invoker = false);', s.invoker_view)
+    format('security_invoker turned off for %s, whose readers then see all rows that its owner sees', s.invoker_view)
   from secured s
   where s.invoker_view is not null
     and $1::oid in (to_regclass('mdm.aa_principal')::oid, to_regclass('mdm.aa_principal_tenant')::oid)

@@ -23,7 +23,8 @@ begin
   if c_is_installed and c_queue_owner <> all (c_our_owners) then
     raise exception 'schema mdm has tables with names reserved for mdm jobs: mdm.aa_job of %', c_queue_owner::regrole
       using errcode = 'duplicate_table',
-        hint = 'If they come from a dump of mdm jobs before 0.5.0, restore it without --no-owner.';
+        hint = 'A copy of mdm jobs before 0.5.0 needs its owners. If this database is in use, give its objects their '
+          'original owners. For a new copy, restore the dump into an empty database, without --no-owner.';
   end if;
 
   with ours as (
@@ -114,9 +115,11 @@ begin
       'problem', concat(
         replace(c.sort, 'routine', 'function'), ' ', c.identity, ' has a name reserved for mdm jobs, ',
         coalesce('and ' || c.effect, 'but belongs to ' || c.owner::regrole), '. Rename it',
-        case when not c.is_free then ', or restore its owner if it is ours' end, '.'),
+        case when c.is_free then ', together with the code that uses it.'
+          else ', or restore its owner if it is ours.' end),
+      -- Only as a comment, because the rename alone would break that code.
       'cure', case when c.is_free
-        then array[format('alter %s %s rename to %I;', c.sort, c.identity, 'platform_' || c.name)] end,
+        then array[format('-- alter %s %s rename to %I;', c.sort, c.identity, 'platform_' || c.name)] end,
       'stops', c.stops) order by c.identity)
   into v_found
   from conflicts c;

@@ -17,11 +17,11 @@ begin
     loop
       perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || jsonb_build_object(
         'kinds', v_entry -> 'kinds',
-        -- A remedy with a placeholder cannot be run as it is.
+        -- The other remedies need a decision.
         'problem', concat(v_found.problem, '.',
-          case when v_found.remedy like '%>;' then ' Run: ' || v_found.remedy end),
+          case when v_found.remedy not like 'create policy %' then ' Needs: ' || v_found.remedy end),
         'finding', to_jsonb(v_found),
-        'cure', case when v_found.remedy not like '%>;' then array[v_found.remedy] end,
+        'cure', case when v_found.remedy like 'create policy %' then array[v_found.remedy] end,
         'stops', case when v_entry ? 'kinds' then 'installation' else 'always' end))::text, true);
     end loop;
   end loop;

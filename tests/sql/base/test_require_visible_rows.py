@@ -1,5 +1,6 @@
 """The rule about policies on the platform's tables agrees with what PostgreSQL lets our owner do."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -98,6 +99,9 @@ def remedy(conn, command):
     except psycopg.Error as error:
         if error.sqlstate != "MJ007":
             raise
+        # The policy for one of the application's own roles is in the manual instead, after its price.
+        if own_role := re.search(r"hides rows of (\S+) from (\S+) \(needs: a policy", error.diag.message_primary):
+            return "create policy from_manual on {} to {} using (true)".format(*own_role.groups())
         return error.diag.message_hint.partition(": ")[2]
     return None
 
