@@ -8,6 +8,16 @@ begin
 end
 $$;
 
+-- With roles, roles.sql checks the login instead.
+do $$
+begin
+  if not pg_temp.uses_roles() and not pg_has_role(pg_temp.role_for('mdm_owner'), 'member') then
+    raise exception 'role % may not act as %', current_user, pg_temp.role_for('mdm_owner')
+      using errcode = 'insufficient_privilege', hint = 'Use the login that installed the schema, or a superuser.';
+  end if;
+end
+$$;
+
 -- Records the choice of --no-roles. The marker is a function, so that it survives a dump and is visible in the catalog.
 -- A copy that has lost its owners may give up the roles. It stays with the login that loaded it.
 do $$
@@ -25,7 +35,8 @@ begin
   if c_is_installed and coalesce(c_owner, 'mdm_owner') = 'mdm_owner' then
     raise exception 'this database was installed with roles'
       using errcode = 'object_not_in_prerequisite_state',
-        hint = 'Upgrade without --no-roles, or run `jobrunner uninstall` first.';
+        hint = 'To upgrade it, run `jobrunner migrate --engine` (psql: -f sql/engine.sql) as the login that installed '
+          'it. Only a new installation can do without roles: see docs/explanation/roles.md#without-roles.';
   end if;
   create function mdm._no_roles() returns boolean language sql immutable return true;
   comment on function mdm._no_roles() is

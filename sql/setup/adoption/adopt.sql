@@ -118,7 +118,8 @@ begin
     raise exception 'schema mdm has names reserved for mdm jobs, but is not a whole copy. Missing or different: %',
       left(v_parts, 500)
       using errcode = 'object_not_in_prerequisite_state',
-        hint = 'Load a dump of the whole schema, or rename the objects that are not from mdm jobs.';
+        hint = 'If this database is in use, repair these parts as sql/migrations defines them. For a new copy, load a '
+          'dump of the whole schema into an empty database. If the objects are not from mdm jobs, rename them.';
   end if;
 
   select string_agg(format('%s %s of mdm.%s', f.kind, f.name, f.parent), ', ' order by f.parent, f.name), min(t.owner)
@@ -133,7 +134,8 @@ begin
     raise exception 'this copy belongs to %, and has additions that would run with the privileges of mdm_owner: %',
       v_owners, v_parts
       using errcode = 'object_not_in_prerequisite_state',
-        hint = 'Drop them, and add them again afterwards. Or keep the copy with its owner: migrate with --no-roles.';
+        hint = concat_ws(' ', 'Save their definitions and drop them. Afterwards, add back those that you trust.',
+          pg_temp.hint_without_roles());
   end if;
 end
 $$;
@@ -215,7 +217,8 @@ begin
     raise exception 'this copy binds logins to tenants, but its owner % bypasses row-level security',
       pg_temp.role_for('mdm_owner')
       using errcode = 'object_not_in_prerequisite_state',
-        hint = 'Migrate without --no-roles, or load the dump as a login without SUPERUSER and BYPASSRLS.';
+        hint = 'To adopt it with its roles, run `jobrunner migrate --engine` (psql: -f sql/engine.sql). Only a copy '
+          'whose owner has neither SUPERUSER nor BYPASSRLS can give them up.';
   end if;
   for v_statement in
     select distinct format('revoke all on %s from %s cascade', o.name, a.grantee::regrole)

@@ -35,7 +35,9 @@ begin
         and not exists (select from pg_catalog.pg_attribute a where a.attrelid = c.oid and a.attname = 'sha256')));
   if v_strange is not null then
     raise exception 'schema mdm has objects with names reserved for mdm jobs: %', v_strange
-      using errcode = 'duplicate_table', hint = 'Rename them.';
+      using errcode = 'duplicate_table',
+        hint = 'If they are from mdm jobs, undo what was changed, such as enabling row-level security. Otherwise, '
+          'rename them.';
   end if;
 
   -- Refuse an installation that has lost its record of migrations, because the installer would apply them all again.
@@ -44,7 +46,8 @@ begin
     and to_regclass('mdm.aa_schema_migration') is null
   then
     raise exception 'schema mdm has lost table aa_schema_migration'
-      using errcode = 'undefined_table', hint = 'Restore the table from a backup.';
+      using errcode = 'undefined_table',
+        hint = 'Create it again, empty, as in sql/migrations/0001_schema.sql. The next attempt then fills it.';
   end if;
 
   if c_revision is null
@@ -53,7 +56,8 @@ begin
   then
     if current_setting('mdm.giving_up_roles', true) = 'on' and coalesce(c_revision, 0) < c_first_revision then
       raise exception 'this is a copy of a release before 0.5.0, which cannot give up its roles'
-        using errcode = 'object_not_in_prerequisite_state', hint = 'Upgrade the original, and copy it again.';
+        using errcode = 'object_not_in_prerequisite_state',
+          hint = 'Leave this database as it is if it is in use. For a new copy, upgrade the original first.';
     end if;
     return;
   end if;

@@ -127,7 +127,7 @@ begin
   loop
     if v_object.short_name !~ '^_' then
       raise exception '% has a name reserved for mdm jobs', v_object.name
-        using errcode = 'duplicate_function', hint = 'Rename or drop it.';
+        using errcode = 'duplicate_function', hint = 'Rename it, together with the code that uses it.';
     end if;
     execute format('drop routine %s', v_object.name);
   end loop;

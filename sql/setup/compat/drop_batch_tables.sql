@@ -14,6 +14,6 @@ exception
   when dependent_objects_still_exist then
     call pg_temp.move_batches();
     raise warning 'the tables mdm.aa_job_batch and mdm.aa_job_batch_closed are no longer used, but cannot be dropped'
-      using hint = 'Drop the objects that depend on them, and then both tables.';
+      using hint = 'Change your objects that depend on them. The next run of the installer then drops both tables.';
 end
 $$;

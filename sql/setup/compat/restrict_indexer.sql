@@ -27,6 +27,7 @@ exception
   when internal_error then null;
   when insufficient_privilege then
     raise warning 'mdm_indexer can change the audit log and the tenants'
-      using hint = 'Have an administrator run: revoke mdm_platform from mdm_indexer;';
+      using hint = 'Upgrade the other databases of this server, whose index builds may still need that. Then have an '
+        'administrator end its membership in mdm_platform.';
 end
 $$;
