@@ -69,6 +69,20 @@ class Logins:
         )
 
 
+class ReaderLogins:
+    """The logins of somebody who has only the manual: the installer, and those that a page has created."""
+
+    def __init__(self, uri: str) -> None:
+        self.uri = uri
+
+    def name(self, roles: tuple[str, ...]) -> str:
+        """Return the login that the manual uses for these roles, whether or not it exists."""
+        return (NAMES | {(INSTALLER,): INSTALLER, ("mdm_monitor",): "ops"})[roles]
+
+    def create_grantees(self, statements: str) -> None:
+        """Leave that to the pages."""
+
+
 @contextmanager
 def page_database(server: PgServer, *, built_in_kinds: bool) -> Iterator[Logins]:
     """Make a database for one page. Roles belong to the server, so those created meanwhile are dropped at the end."""

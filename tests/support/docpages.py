@@ -32,7 +32,7 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict
 
-from doclogins import INSTALLER, Logins, as_login
+from doclogins import INSTALLER, Logins, ReaderLogins, as_login
 from servers.cluster import ROOT
 
 FENCE: Final = re.compile(r"^```(\S*)\s*$")
@@ -204,7 +204,7 @@ class Psql:
 class Session:
     """Runs the blocks of one page."""
 
-    def __init__(self, logins: Logins, psql_dir: Path, cwd: Path, **variables: str) -> None:
+    def __init__(self, logins: Logins | ReaderLogins, psql_dir: Path, cwd: Path, **variables: str) -> None:
         self._variables = variables
         self._logins = logins
         self._psql_dir = psql_dir
@@ -236,6 +236,10 @@ class Session:
             case "text" if self._printed:
                 self._check(block.line, "the program above", self._printed, block.lines)
                 self._printed = ()
+
+    def export(self, **variables: str) -> None:
+        """Set environment variables for the commands that follow."""
+        self._variables |= variables
 
     def _environ(self, roles: tuple[str, ...]) -> dict[str, str]:
         return environment(as_login(self._logins.uri, self._logins.name(roles)), self._psql_dir) | self._variables

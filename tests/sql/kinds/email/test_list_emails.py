@@ -187,7 +187,7 @@ def test_replay_of_a_sent_mail_warns_against_copying_its_redacted_payload(conn, 
 
 def test_guide_sends_the_original_body_again(conn, tenant):
     job_id = send(conn, tenant, {ADA: "250 OK"})
-    value(conn, guide("new_job_id").replace("id = 1", f"id = {job_id}"))
+    value(conn, guide("new_job_id").replace(":job_id", str(job_id)))
     assert claim_one(conn, "email_send")["payload"] == {"to": [BOB], "subject": SUBJECT, "text": BODY}
 
 

@@ -13,7 +13,9 @@ from jobrunner import schema
 from jobrunner.errors import SchemaError
 from servers.cluster import ROOT, database
 
-REGISTER, FOLLOW_KEYS, *_ = (block.text for block in blocks(ROOT / "docs/built-in-jobs/reindexing.md"))
+GUIDE = [block.text for block in blocks(ROOT / "docs/built-in-jobs/reindexing.md")]
+[REGISTER] = [text for text in GUIDE if "'mdm.folded_vector'" in text]
+[FOLLOW_KEYS] = [text for text in GUIDE if "create or replace trigger" in text]
 
 
 def count(conn, typed):
