@@ -9,7 +9,7 @@ import pytest
 from doclogins import INSTALLER, ReaderLogins
 from docpages import Session, blocks, pages
 from docservices import Services
-from servers.cluster import ROOT, missing
+from servers.cluster import ROOT, PgServer, missing
 
 FOLDER = ROOT / "docs/built-in-jobs"
 GUIDES = ("email", "email-support", "imports", "reindexing", "webhooks", "virus-scans", "index-builds", "pausing")
@@ -51,14 +51,14 @@ def section(path, anchor):
 
 @pytest.fixture
 def reader(own_server, tmp_path):
-    if not (own_server.server.bin / "psql").exists():
-        missing("psql", f"{own_server.server.bin} has none")
+    if not (own_server.bin / "psql").exists():
+        missing("psql", f"{own_server.bin} has none")
     with psycopg.connect(own_server.dsn(), autocommit=True) as superuser:
         superuser.execute(f"create role {INSTALLER} login createrole")
         superuser.execute(f"create database reader owner {INSTALLER}")
-    logins = ReaderLogins(own_server.dsn("reader"))
+    logins = ReaderLogins(PgServer(own_server, str(own_server.socket_dir), own_server.port, INSTALLER).dsn("reader"))
     with (
-        closing(Session(logins, own_server.server.bin, tmp_path)) as session,
+        closing(Session(logins, own_server.bin, tmp_path)) as session,
         Services(session, logins.uri, tmp_path) as services,
     ):
         yield Reader(services, tmp_path)

@@ -7,7 +7,8 @@ How a block is read:
   under that name for what follows (`# name.py, at the end`: added to it). ```text after ```python is what the program
   prints.
 - A command that ends with & runs until the page ends.
-- A block below `<!-- with pg_cron -->` is left to test_overview.py or test_pause_recipes.py, which have pg_cron.
+- A block below `<!-- with pg_cron -->` is left to tests that have pg_cron, such as test_overview.py.
+- `export` is not run, except in the guides of the built-in jobs: see docservices.py.
 - Everything else is not run.
 
 Blocks run as a member of mdm_producer, until a line such as `<!-- as mdm_admin -->` names other roles or the installer.

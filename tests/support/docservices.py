@@ -34,7 +34,7 @@ class Services(ExitStack):
     def run(self, block: Block) -> None:
         block = replace(block, lines=tuple(map(self._with_real_addresses, block.lines)))
         for command in commands(block) if block.language == "console" else ():
-            if command.text.startswith("export "):
+            if command.text.startswith("export ") and "JOBRUNNER_DSN" not in command.text:  # the session sets that
                 self._session.export(**dict(word.split("=", 1) for word in shlex.split(command.text)[1:]))
         self._session.run(block)
 
