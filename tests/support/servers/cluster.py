@@ -8,7 +8,7 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -134,7 +134,7 @@ def running_server(files: Path | None = None, *, migrated: bool = False, **optio
 
 
 @contextmanager
-def server_with_pg_cron() -> Iterator[Server]:
+def server_with_pg_cron(settings: Mapping[str, str] | None = None) -> Iterator[Server]:
     """A new server that runs pg_cron in its database `mdm`. The embedded server lacks it, so Debian's stands in."""
     binaries = next((each for each in (devserver.find_bin(), debian_bin()) if each and has_pg_cron(each)), None)
     if binaries is None:
@@ -145,7 +145,7 @@ def server_with_pg_cron() -> Iterator[Server]:
         "cron.use_background_workers": "on",
         "max_worker_processes": "20",
     }
-    with _server(None, {**OPTIONS, **options}, binaries) as server:
+    with _server(None, {**OPTIONS, **options, **(settings or {})}, binaries) as server:
         yield server
 
 
