@@ -9,7 +9,7 @@ from psycopg.conninfo import make_conninfo
 
 from factories.jobs import call, make_kind, refused, value
 from factories.schedules import YEARLY
-from jobrunner import Jobs
+from jobrunner import DeadJob, Jobs, PermanentError
 from jobrunner.deploy.registration import log_outcome, register
 from runnerkit import drain
 
@@ -57,6 +57,20 @@ def test_periodic_job_ignores_only_the_default_that_asks_for_a_tenant(conn, depl
     assert value(conn, inherited, "sweep")
     with refused("MJ005"):
         call(conn, "enqueue_job", job_kind="tidy")
+
+
+def test_reaction_to_a_periodic_job_needs_no_tenant_either(deploy, next_runs):
+    jobs = Jobs(tenant_required=True)
+
+    @jobs.every(YEARLY)
+    def audit():
+        raise PermanentError("the books do not balance")
+
+    @audit.on_death
+    def alert(dead: DeadJob): ...
+
+    deploy(jobs)
+    assert next_runs(jobs) == ["alert"]
 
 
 def test_deployment_starts_a_schedule_that_an_inherited_tenant_had_stopped(conn, deploy, next_runs):
