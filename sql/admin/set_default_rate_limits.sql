@@ -33,7 +33,8 @@ begin
   from unnest(v_kinds) u (kind)
   where mdm._settings_with(u.kind, '{}') is null;
   if v_unknown is not null then
-    perform mdm._raise('MJ003', format('unknown job kind %s', v_unknown), null, 'Check the name in mdm.v_job_kind, or register the kind first.');
+    perform mdm._raise('MJ003', format('unknown job kind %s', v_unknown), null,
+      'Check the name in mdm.v_job_kind, or register the kind first.');
   end if;
   if p_tenant_id <> all (mdm.bound_tenants()) then
     perform mdm._raise('MJ007', format('this login is not bound to tenant %s', p_tenant_id), null,

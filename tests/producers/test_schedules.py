@@ -232,7 +232,7 @@ def test_renaming_a_handler_names_its_schedules_while_the_old_runner_is_up(conn,
     [_, operators, customers] = register(dsn, renamed)
     assert operators.outcome.startswith("schedule audit has no handler here")
     assert "(3, such as 'daily', 'two words')" in customers.outcome
-    assert '@jobs.handler("report")' in customers.outcome
+    assert 'add name="report" to its decorator' in customers.outcome
     assert register(dsn, jobs) == [("report", "unchanged")]
 
 
