@@ -17,14 +17,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Jobs of kind {{ $labels.kind }} are due and no live runner serves the kind.'
-          runbook: 'Start a runner with --kinds {{ $labels.kind }}, or pause the kind.'
+          runbook: 'Start one, or cancel jobs whose handler is gone: see docs/operate/alerts.md#jobswithoutrunner.'
 
       - alert: RunnerVanished
         expr: max by (database) (mdm_jobs_warning_vanished_runner) > 0
         labels: {severity: critical}
         annotations:
           summary: 'Runners have vanished with {{ $value }} running jobs.'
-          runbook: 'jobrunner status names them; jobrunner recover --all takes their jobs back.'
+          runbook: 'jobrunner status names them; if they are dead, jobrunner recover --all takes their jobs back.'
 
       - alert: JobsCrashTheirProcess
         expr: max by (database, kind) (mdm_jobs_warning_crashing) > 0
@@ -56,14 +56,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $value }} jobs of kind {{ $labels.kind }} are retrying.'
-          runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry.'
+          runbook: 'jobrunner status names the error; fix it, then jobrunner jobs retry --kind {{ $labels.kind }}.'
 
       - alert: LockKeyBlocked
         expr: max by (database, kind) (mdm_jobs_warning_blocked_key) > 0
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} dead jobs of kind {{ $labels.kind }} block their lock keys.'
-          runbook: 'jobrunner status names them; fix the cause, then jobrunner dlq replay, or cancel them.'
+          runbook: 'jobrunner status names them; fix the cause, then jobrunner dlq replay ID, or give them up.'
 
       - alert: ReactionsRefused
         expr: max by (database, kind) (mdm_jobs_warning_refused_reactions) > 0
@@ -115,7 +115,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Jobs of kind {{ $labels.kind }} went to the dead letter queue.'
-          runbook: 'jobrunner dlq list --kind {{ $labels.kind }}; fix the cause, then jobrunner dlq replay.'
+          runbook: 'jobrunner dlq list --kind {{ $labels.kind }}; fix the cause, then jobrunner dlq replay ID.'
 
       - alert: DeadJobsWait
         expr: max by (database, kind) (sum by (database, kind, instance) (mdm_jobs_dlq)) > 0
@@ -168,14 +168,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Maintenance has not run for {{ $value | humanizeDuration }}: stale or expired jobs may pile up.'
-          runbook: 'jobrunner doctor names the task; start a runner, or select mdm.schedule_cleanup().'
+          runbook: 'jobrunner doctor names the task; start a runner, or see docs/operate/alerts.md#upkeepoverdue.'
 
       - alert: InvariantsBroken
         expr: max by (database) (mdm_jobs_violations) > 0
         labels: {severity: critical}
         annotations:
           summary: 'Maintenance found {{ $value }} inconsistent jobs in the last day.'
-          runbook: 'mdm.v_job_health names them; docs/operate/monitoring.md#check-consistency has the remedies.'
+          runbook: 'mdm.v_job_health names them; docs/reference/health.md#invariants has the remedies.'
 
       - alert: JobsDatabaseUnreachable
         expr: mdm_jobs_database_up == 0

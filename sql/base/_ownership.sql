@@ -26,7 +26,7 @@ begin
     perform mdm._raise('MJ007',
       format('%I is bound to tenants, but this database was restored without its owners', session_user),
       format('The queue belongs to %I instead of mdm_owner, so limits cannot count all jobs.', current_user),
-      'Run your `jobrunner migrate` command, which restores the owners.');
+      'Repeat the installation, which restores the owners: see docs/reference/health.md#repair-an-installation.');
   end if;
 end
 $$;

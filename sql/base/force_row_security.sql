@@ -30,7 +30,8 @@ begin
     perform mdm._raise('MJ007',
       format('tenants cannot be isolated, because %I bypasses row-level security', current_user),
       'The functions of mdm jobs run as that role.',
-      'Install with roles, or as a login without SUPERUSER and BYPASSRLS.');
+      'Bound logins need an owner without SUPERUSER and BYPASSRLS: see '
+      'docs/reference/health.md#an-owner-that-bypasses-row-level-security.');
   end if;
   loop
     begin

@@ -16,8 +16,8 @@ as $$
   -- The dump's principals collide with the principal "unknown", so none of them is loaded. With triggers disabled, the
   -- bindings load without their principals, which also gives away a dump from before aa_job_origin.
   select 'a dump was loaded over an installation, so its tenant bindings, kinds and audit log may be lost',
-    'Restore it into an empty database instead. To keep this database, bind the logins and set the kinds again, '
-    'delete the bindings that have no principal, and run: delete from mdm.aa_job_origin'
+    'If this database is not in use yet, restore into an empty one instead. Otherwise bind the logins and set the '
+    'kinds again: see docs/reference/health.md#a-dump-loaded-over-an-installation.'
   where (select count(*) from mdm.aa_job_origin) > 1
     or (mdm._is_stand_in('aa_principal_tenant') and exists (
       select

@@ -28,6 +28,33 @@ begin
 end
 $$;
 
+-- Returns the statement that runs a kind's jobs without a runner, or NULL if they are not SQL jobs.
+-- It names the kind, because a bare call would run every SQL kind.
+create or replace function mdm._sql_job_command(p_job_kind text)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select format('call mdm.run_sql_jobs(array[%L])', k.job_kind)
+    from mdm.aa_job_kind k
+    where k.job_kind = p_job_kind and k.step_function is not null);
+end
+$$;
+
+-- Says what to do about the due jobs of a kind that no runner serves.
+create or replace function mdm._no_runner_remedy(p_job_kind text)
+returns text
+language sql
+stable
+parallel safe
+as $$
+  select coalesce('Start one, or run "' || mdm._sql_job_command(p_job_kind) || '" every minute.',
+    'Start one, or cancel the jobs if their handler is gone: see docs/operate/alerts.md#jobswithoutrunner.');
+$$;
+
 -- Returns the host and pid of a runner.
 create or replace function mdm._process_of(p_runner_id text)
 returns text

@@ -13,9 +13,11 @@ set enable_bitmapscan = off
 set jit = off
 as $$
 declare
-  c_remedy constant text := 'A long transaction is blocking vacuum. If it is not needed, end it with "%s".';
-  c_standby_remedy constant text := 'A standby is blocking vacuum. End the long transaction on the standby.';
-  c_slot_remedy constant text := 'An unused replication slot is blocking vacuum. Start its standby, or drop the slot.';
+  c_remedy constant text := 'A long transaction is blocking vacuum. End it if it is not needed';
+  c_prepared_remedy constant text := 'A prepared transaction is blocking vacuum. Have its coordinator finish it';
+  c_standby_remedy constant text := 'A standby is blocking vacuum. End the long transaction on the standby';
+  c_slot_remedy constant text :=
+    'An unused replication slot is blocking vacuum. Start its standby, or drop the slot if that is gone for good';
   v_now timestamptz := clock_timestamp();
   v_long_ago timestamptz := v_now - interval '10 minutes';
   v_sees_names boolean := mdm.bound_tenants() is null;  -- a login or application can be named after its tenant
@@ -42,10 +44,7 @@ begin
     candidate as (
       select format(case when s.datname is null then 'standby of pid %s' else 'pid %s' end, s.pid) as holder,
         case when v_sees_names then concat_ws(', ', s.usename, nullif(s.application_name, '')) end as names,
-        case
-          when s.datname is null then c_standby_remedy
-          else format(c_remedy, format('select pg_terminate_backend(%s)', s.pid))
-        end as remedy,
+        case when s.datname is null then c_standby_remedy else c_remedy end as remedy,
         s.started_at,
         greatest(pg_catalog.age(s.backend_xid), case
           -- Every new snapshot starts at the oldest running transaction, which is the one to blame.
@@ -63,7 +62,7 @@ begin
         and s.pid not in (select i.pid from pg_catalog.pg_stat_progress_create_index i)
       union all
       select format('prepared transaction %s', p.transaction), case when v_sees_names then p.gid end,
-        format(c_remedy, 'rollback prepared'), p.prepared, pg_catalog.age(p.transaction)
+        c_prepared_remedy, p.prepared, pg_catalog.age(p.transaction)
       from pg_catalog.pg_prepared_xacts p
       where p.database = current_database()
       union all
@@ -80,7 +79,7 @@ begin
         case when c.started_at is null then ', over ' else ', ' end || date_trunc('second', v_now - t.since)::text,
         ' (' || c.names || ')'),
       v_now - t.since,
-      case when t.since <= v_long_ago then c.remedy end
+      case when t.since <= v_long_ago then c.remedy || ': see docs/operate/alerts.md#transactionblocksvacuum.' end
     from candidate c
     cross join lateral (
       select coalesce(c.started_at, case when c.xid_age >= v_job.xid_age then v_job.completed_at end)) t (since)

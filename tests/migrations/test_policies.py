@@ -74,7 +74,7 @@ def test_doctor_names_every_hidden_table_and_a_bound_login_that_reads_the_jobs_d
         conn.execute(f"alter table mdm.{table} enable row level security")
     assert failed_checks(fresh_dsn, "policies") == {
         f"row-level security hides rows of mdm.{table} from mdm_owner": (
-            f"have the owner of the table run: {POLICY.format(table)}"
+            f"for the owner of the table: {POLICY.format(table)}"
         )
         for table in tables
     }

@@ -43,7 +43,7 @@ tests:
           - exp_labels: {severity: critical, kind: reindex}
             exp_annotations:
               summary: 'Jobs of kind reindex are due and no live runner serves the kind.'
-              runbook: 'Start a runner with --kinds reindex, or pause the kind.'
+              runbook: 'Start one, or cancel jobs whose handler is gone: see docs/operate/alerts.md#jobswithoutrunner.'
       - eval_time: 10m
         alertname: NoJobRunner
 
@@ -85,7 +85,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'Runners have vanished with 3 running jobs.'
-              runbook: 'jobrunner status names them; jobrunner recover --all takes their jobs back.'
+              runbook: 'jobrunner status names them; if they are dead, jobrunner recover --all takes their jobs back.'
       - eval_time: 0m
         alertname: JobsRetrying
       - eval_time: 2m
@@ -94,7 +94,7 @@ tests:
           - exp_labels: {severity: warning, kind: reindex, tenant: t}
             exp_annotations:
               summary: '12 jobs of kind reindex are retrying.'
-              runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry.'
+              runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry --kind reindex.'
       - eval_time: 0m
         alertname: LockKeyBlocked
       - eval_time: 2m
@@ -103,7 +103,7 @@ tests:
           - exp_labels: {severity: critical, kind: reindex}
             exp_annotations:
               summary: '2 dead jobs of kind reindex block their lock keys.'
-              runbook: 'jobrunner status names them; fix the cause, then jobrunner dlq replay, or cancel them.'
+              runbook: 'jobrunner status names them; fix the cause, then jobrunner dlq replay ID, or give them up.'
       - eval_time: 0m
         alertname: ReactionsRefused
       - eval_time: 2m
@@ -152,7 +152,7 @@ tests:
           - exp_labels: {severity: warning, kind: reindex}
             exp_annotations:
               summary: 'Jobs of kind reindex went to the dead letter queue.'
-              runbook: 'jobrunner dlq list --kind reindex; fix the cause, then jobrunner dlq replay.'
+              runbook: 'jobrunner dlq list --kind reindex; fix the cause, then jobrunner dlq replay ID.'
       - eval_time: 0m
         alertname: JobsTargetDown
       - eval_time: 2m
@@ -189,7 +189,7 @@ tests:
           - exp_labels: {severity: warning, kind: reindex}
             exp_annotations:
               summary: 'Jobs of kind reindex went to the dead letter queue.'
-              runbook: 'jobrunner dlq list --kind reindex; fix the cause, then jobrunner dlq replay.'
+              runbook: 'jobrunner dlq list --kind reindex; fix the cause, then jobrunner dlq replay ID.'
       - eval_time: 45m
         alertname: JobsDied
       - eval_time: 23h
@@ -255,7 +255,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'Maintenance found 2 inconsistent jobs in the last day.'
-              runbook: 'mdm.v_job_health names them; docs/operate/monitoring.md#check-consistency has the remedies.'
+              runbook: 'mdm.v_job_health names them; docs/reference/health.md#invariants has the remedies.'
       - eval_time: 14m
         alertname: UpkeepOverdue
       - eval_time: 20m
@@ -264,7 +264,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'Maintenance has not run for 20m 0s: stale or expired jobs may pile up.'
-              runbook: 'jobrunner doctor names the task; start a runner, or select mdm.schedule_cleanup().'
+              runbook: 'jobrunner doctor names the task; start a runner, or see docs/operate/alerts.md#upkeepoverdue.'
       - eval_time: 12m
         alertname: JobsDatabaseUnreachable
       - eval_time: 20m
@@ -327,7 +327,7 @@ tests:
           - exp_labels: {severity: critical, database: south, kind: reindex}
             exp_annotations:
               summary: 'Jobs of kind reindex are due and no live runner serves the kind.'
-              runbook: 'Start a runner with --kinds reindex, or pause the kind.'
+              runbook: 'Start one, or cancel jobs whose handler is gone: see docs/operate/alerts.md#jobswithoutrunner.'
 
   - name: crashes, connections and schedules
     interval: 1m

@@ -394,7 +394,7 @@ def test_warn_after_decides_when_and_a_paused_kind_raises_nothing(conn, monitor)
     make_kind(conn, KIND, warn_after="1m")
     [incident] = incidents(monitor)
     assert (incident["job_id"], incident["amount"], incident["is_critical"]) == (holder["id"], 3, True)
-    assert f'"jobrunner cancel {holder["id"]}"' in incident["warning"]
+    assert "restart the runner w1" in incident["warning"]
     assert value(monitor, "select item from mdm.v_job_health limit 1") == "oldest due"
     call(conn, "pause_kind", job_kind=KIND)
     assert incidents(monitor) == []
@@ -407,7 +407,7 @@ def test_warn_after_decides_when_and_a_paused_kind_raises_nothing(conn, monitor)
 
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize(
-    ("item", "remedy"), [({"signal": "go"}, "(jobrunner signal --tenant "), ({"sleep": "9 days"}, "run_job_now")]
+    ("item", "remedy"), [({"signal": "go"}, "(jobrunner signal --tenant "), ({"sleep": "9 days"}, "wake it early")]
 )
 def test_signal_or_sleep_is_no_incident_and_no_standstill_for_the_jobs_behind(conn, monitor, item, remedy, is_nested):
     tenant = make_tenant(conn)
@@ -451,7 +451,7 @@ def test_workflows_that_wait_for_each_others_keys_are_a_deadlock(conn, monitor, 
     assert (incident["cause"], incident["job_id"], incident["is_critical"]) == ("deadlock", newest, True)
     cycle = ", ".join(str(parents[0]["id"] + number) for number in range(2 * len(keys)))
     assert f"deadlock: the jobs {cycle} wait" in incident["warning"]
-    assert f'"jobrunner cancel {newest}"' in incident["warning"]
+    assert f"Cancel job {newest}, and replay it" in incident["warning"]
     call(conn, "stop_job", job_id=newest)
     assert claim_one(conn, KIND)["lock_key"] == keys[-1]
 

@@ -76,7 +76,7 @@ def test_psql_output_fits_in_100_columns(name: str, fresh_dsn: str, pg_server: P
     shown = re.sub(rf"\b{holder}\b", "PID", shown)
     shown = re.sub(r"\b(\d\d:\d\d):\d\d\b(?![+.])", r"\1:ss", shown)
     shown = re.sub(r"\b(?!2026-03-02|2100)\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\+00", "YYYY-MM-DD hh:mm:ss+00", shown)
-    shown = re.sub(r"(05:00:)\d(\.\| *\n[ |]*\.)\d", r"\g<1>0\g<2>0", shown)  # seconds, wrapped between their digits
+    shown = re.sub(r"(05:00:\.\| *\n[ |]*\.)\d\d", r"\g<1>00", shown)  # seconds, wrapped to the next line
     path = SHOWN / f"{name}.txt"
     if os.environ.get("MDM_SNAPSHOTS") == "write":
         path.write_text(shown, encoding="utf-8")

@@ -270,7 +270,7 @@ def test_explain_job_names_the_blocker_and_the_remedy(conn):
     die(conn, running)
     remedy = (
         f"job {first} is dead, and the later jobs with the lock key customer:42 wait for it; "
-        f"continue with mdm.replay_job({first}), or skip it with mdm.stop_job({first})"
+        f'continue with "select mdm.replay_job({first})", or give it up: see docs/operate/alerts.md#lockkeyblocked'
     )
     assert explain(conn, second) == {"lock key blocked": remedy}
     assert explain(conn, first) == {

@@ -179,7 +179,8 @@ def test_doctor_warns_of_a_large_table_without_retention(conn, dsn, monkeypatch)
     session = Session(Target(dsn), "doctor")
     [finding] = doctor.retention(session)
     session.close()
-    assert (finding.state, "mdm.set_retention('aa_audit_log'" in finding.remedy) == ("warn", True)
+    assert finding.state == "warn"
+    assert finding.found.startswith("growing without a limit: aa_audit_log (")
 
 
 def test_monitor_reads_redacted_snapshots_of_its_own_tenant(conn, connect, tenant):
