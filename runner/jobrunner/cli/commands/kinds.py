@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 from psycopg.errors import InsufficientPrivilege
@@ -22,6 +22,11 @@ from jobrunner.db.queries.producer import kind_states
 from jobrunner.db.session import Session
 from jobrunner.deploy import registration
 from jobrunner.errors import UsageError
+
+NOTHING_TO_REGISTER: Final = (
+    "there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`. The kinds of a dict"
+    " HANDLERS declare no settings, so register those with mdm.set_job_kind"
+)
 
 
 def kinds(
@@ -44,7 +49,7 @@ def kinds(
         with open_session(dsn, "mdm_admin") as session:
             found = registration.register(session, known, mode="overwrite" if overwrite else "deploy")
         if not found:
-            raise UsageError("there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`")
+            raise UsageError(NOTHING_TO_REGISTER)
         show_registered(found, as_json=as_json)
         return
     with open_session(dsn, "mdm_worker") as session:
