@@ -19,10 +19,14 @@ def job_schema_version(conn: Connection) -> int | None:
 
 def is_installed(conn: Connection) -> bool:
     """Return whether the database has mdm jobs. Calls none of its functions, which in a copy may be anybody's."""
-    # Unlike to_regprocedure, this needs no privilege on the schema, so the installer gets to name the missing grant.
+    return _has_function(conn, "job_schema_version", arguments=0)
+
+
+def _has_function(conn: Connection, name: str, *, arguments: int) -> bool:
+    # Unlike to_regprocedure, this needs no privilege on the schema, so the caller gets to name the missing grant.
     query = """select exists (select from pg_proc
-        where pronamespace = to_regnamespace('mdm') and proname = 'job_schema_version' and pronargs = 0)"""
-    return bool(scalar(conn, query))
+        where pronamespace = to_regnamespace('mdm') and proname = %s and pronargs = %s)"""
+    return bool(scalar(conn, query, (name, arguments)))
 
 
 def is_copy(conn: Connection) -> bool:
@@ -33,6 +37,11 @@ def is_copy(conn: Connection) -> bool:
 def has_kinds(conn: Connection) -> bool:
     """Tell whether the kinds of a master data platform stand on the engine: by a view of theirs."""
     return bool(scalar(conn, "select to_regclass('mdm.v_reindex_progress') is not null"))
+
+
+def has_functions_of_kinds(conn: Connection) -> bool:
+    """Return whether the built-in handlers can run. Unlike their view, a function survives the loss of a table."""
+    return _has_function(conn, "reindex_chunk", arguments=3)
 
 
 def installs_kinds(conn: Connection) -> bool:
@@ -130,7 +139,7 @@ def manages_event_triggers(conn: Connection) -> bool:
 
 def uses_roles(conn: Connection) -> bool:
     """Return False if the schema was installed with --no-roles."""
-    return scalar(conn, "select to_regprocedure('mdm._no_roles()')") is None
+    return not _has_function(conn, "_no_roles", arguments=0)
 
 
 def configure(conn: Connection, settings: Mapping[str, str]) -> None:

@@ -82,6 +82,17 @@ def kinds_with_due_jobs() -> Call[list[str]]:
     )
 
 
+def unserved_kinds(*, kinds: Sequence[str]) -> Call[list[str]]:
+    """List those of these kinds that have a due job and no live runner."""
+    return Call(
+        """select k.job_kind
+           from unnest(%(kinds)s::text[]) k (job_kind)
+           where mdm.count_jobs(k.job_kind, 'due', 1) > 0 and mdm.count_runners(k.job_kind) = 0""",
+        lambda rows: [row[0] for row in rows],
+        {"kinds": list(kinds)},
+    )
+
+
 def count_waiting(*, kinds: Sequence[str]) -> Call[int]:
     """Count the due jobs of these kinds that wait for their lock key or a limit."""
     return Call(

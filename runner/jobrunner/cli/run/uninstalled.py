@@ -1,0 +1,42 @@
+"""Lets a runner wait for a built-in kind whose SQL is not installed yet."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from contextlib import closing
+from functools import cache, wraps
+from inspect import iscoroutinefunction
+from typing import cast
+
+from jobrunner.db.connect import Target
+from jobrunner.db.session import Session
+from jobrunner.errors import SchemaError
+from jobrunner.job import Context, Handler, Job
+from jobrunner.launcher import reworded
+from jobrunner.schema import why_no_kinds
+
+
+def once_installed(handler: Handler, kind: str, target: Target) -> Handler:
+    """Return a handler that fails with the remedy until the built-in kinds are installed, and then runs `handler`.
+
+    It gets jobs before that only if somebody has registered the kind by hand.
+    """
+
+    @cache  # remembers a success, but no error
+    def require_kinds() -> None:
+        with closing(Session(target, "start")) as session:
+            problem = why_no_kinds(session.connection(), kind)
+        if problem:
+            raise SchemaError(reworded(problem))
+
+    def run(job: Job, ctx: Context) -> object:
+        require_kinds()
+        return handler(job, ctx)
+
+    async def run_async(job: Job, ctx: Context) -> object:
+        await asyncio.to_thread(require_kinds)
+        return await cast("Awaitable[object]", handler(job, ctx))
+
+    wrapper: Handler = run_async if iscoroutinefunction(handler) else run
+    return wraps(handler)(wrapper)
