@@ -41,7 +41,7 @@ def examples(page: str, heading: str) -> list[str]:
 
 def quoted(page: str, heading: str, start: str) -> str:
     """Return the statement in a section's prose that begins with these words."""
-    [statement] = re.findall(rf"`({re.escape(start)}[^`]*)`", section(page, heading))
+    [statement] = set(re.findall(rf"`({re.escape(start)}[^`]*)`", section(page, heading)))
     return f"{statement};"
 
 
