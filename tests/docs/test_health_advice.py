@@ -271,8 +271,8 @@ def test_advice_for_a_superuser_s_queue_allows_bindings_and_keeps_the_jobs(serve
         assert not {"migrations", "grants", "isolation"} & set(remedies(owner_dsn))
 
 
-def test_advice_for_the_vacuum_settings_can_be_typed(engine):
+def test_advice_for_the_vacuum_settings_restores_them(engine):
     installer = engine.session(INSTALLER)
     installer.execute("alter table mdm.aa_job set (autovacuum_vacuum_scale_factor = 0.2)")
-    installer.execute(remedies(engine.dsn("ops"))["autovacuum"].partition("run: ")[2])
+    installer.execute(section(remedies(engine.dsn("ops"))["autovacuum"])[1][0])
     assert "autovacuum" not in remedies(engine.dsn("ops"))

@@ -94,7 +94,7 @@ tests:
           - exp_labels: {severity: warning, kind: reindex, tenant: t}
             exp_annotations:
               summary: '12 jobs of kind reindex are retrying.'
-              runbook: 'jobrunner status names the tenant and the error; fix it, then jobrunner jobs retry --kind reindex.'
+              runbook: 'jobrunner status names the error; fix it, then jobrunner jobs retry --kind reindex.'
       - eval_time: 0m
         alertname: LockKeyBlocked
       - eval_time: 2m
