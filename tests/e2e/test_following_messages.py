@@ -189,10 +189,12 @@ def test_applications_own_reindex_keeps_its_jobs(engine_dsn, connect, folder):
     make_kind(conn, "reindex")
     job_id = json.loads(incli.run(engine_dsn, "enqueue", "reindex")[1])
 
-    code, _, log = run(engine_dsn, "--drain")
-    assert code == 0
-    assert "if reindex is a kind of your own, name its module with --handlers" in log
-    assert job(conn, job_id)["attempts"] == 0
+    for options in ((), ("--except-kinds", "cleanup_jobs")):
+        code, _, log = run(engine_dsn, "--drain", *options)
+        assert code == 0
+        [warning] = log.splitlines()
+        assert "if reindex is a kind of your own, name its module with --handlers" in warning
+        assert job(conn, job_id)["attempts"] == 0
 
     code, _, log = run(engine_dsn, "--handlers", "own", "--kinds", "reindex", "--drain")
     assert (code, log) == (0, "")
@@ -282,6 +284,16 @@ def test_login_without_a_role_is_told_the_one_that_its_command_needs(fresh_dsn, 
         assert run(newcomer, *command.split())[0] == 0
     finally:
         conn.execute("drop role newcomer")
+
+
+def test_uninstall_tells_a_login_without_a_role_to_use_the_installers(dsn, conn):
+    conn.execute("create role newcomer login")
+    try:
+        code, _, message = run(make_conninfo(dsn, user="newcomer"), "uninstall", "--yes")
+    finally:
+        conn.execute("drop role newcomer")
+    assert code == 3
+    assert "the login that installed the schema" in message
 
 
 def test_checklist_hides_the_bodies_of_a_handmade_mail_kind(dsn, conn, connect, tenant):

@@ -5,6 +5,7 @@ These functions read only catalogs, so they work for a login without any of our 
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 from jobrunner.db.queries import bookkeeping
@@ -14,24 +15,36 @@ from jobrunner.schema.session import Connection
 PLATFORM_KINDS: Final = frozenset(
     ("bulk_import", "email_send", "gin_backfill", "index_sync", "outbox_dispatch", "reindex", "virus_scan")
 )
-NO_KINDS: Final = "the built-in kinds are not installed"
+NOT_INSTALLED: Final = "the built-in kinds are not installed"
+INSTALL: Final = "run `jobrunner migrate` without --engine"
+NEEDS_ROLES: Final = (
+    "they need an installation with roles, and this one was made with --no-roles:"
+    " see docs/start/installation.md#add-the-built-in-jobs"
+)
 
 
-def why_no_kinds(conn: Connection, kind: str | None = None) -> str | None:
-    """Say how to get the built-in kinds, or return None if they are installed.
+@dataclass(frozen=True, slots=True)
+class NoKinds:
+    """Why a database lacks the built-in kinds, and how it gets them."""
 
-    `kind` is the one that was asked for by name, which an application may also use for a kind of its own.
-    """
+    cause: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"{self.cause}: {self.remedy}"
+
+    def advice_for(self, kind: str, if_own: str = "name its module with --handlers") -> str:
+        """Advise somebody who has asked for `kind`. An application may use that name for a kind of its own."""
+        return f"{self.cause}: if {kind} is a kind of your own, {if_own}; otherwise {self.remedy}"
+
+
+def why_no_kinds(conn: Connection) -> NoKinds | None:
+    """Return why the built-in kinds are missing, or None if they are installed."""
     if bookkeeping.has_functions_of_kinds(conn):
         return None
-    own = f"if {kind} is a kind of your own, name its module with --handlers; otherwise " if kind else ""
-    if not bookkeeping.uses_roles(conn):
-        return (
-            f"{NO_KINDS}: {own}they need an installation with roles, and this one was made with --no-roles:"
-            " see docs/start/installation.md#add-the-built-in-jobs"
-        )
-    cause = NO_KINDS if bookkeeping.is_installed(conn) else "this database has no schema mdm"
-    return f"{cause}: {own}run `jobrunner migrate` without --engine"
+    if not bookkeeping.is_installed(conn):
+        return NoKinds("this database has no schema mdm", INSTALL)
+    return NoKinds(NOT_INSTALLED, INSTALL if bookkeeping.uses_roles(conn) else NEEDS_ROLES)
 
 
 def upgrade_advice(conn: Connection) -> str:

@@ -26,9 +26,9 @@ def once_installed(handler: Handler, kind: str, target: Target) -> Handler:
     @cache  # remembers a success, but no error
     def require_kinds() -> None:
         with closing(Session(target, "start")) as session:
-            problem = why_no_kinds(session.connection(), kind)
-        if problem:
-            raise SchemaError(reworded(problem))
+            why = why_no_kinds(session.connection())
+        if why:
+            raise SchemaError(reworded(why.advice_for(kind)))
 
     def run(job: Job, ctx: Context) -> object:
         require_kinds()
