@@ -214,6 +214,16 @@ def test_repair_of_the_engine_adds_no_platform_table(engine_dsn, connect):
     assert not has_platform_tables(conn)
 
 
+def test_repair_of_the_reindex_view_keeps_the_built_in_jobs(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute("drop view mdm.v_reindex_progress")
+    assert run(fresh_dsn, "migrate", "--engine")[0] == 3
+    follow(fresh_dsn, incli.run(fresh_dsn, "doctor")[1])
+    assert value(conn, "select count(*) from mdm.v_reindex_progress") == 0
+    call(connect(dsn=fresh_dsn, role="mdm_producer"), "send_email", tenant_id=make_tenant(conn), **MAIL)
+    assert statuses(conn) == {"pending": 1}
+
+
 def test_advice_for_a_decorated_handler_keeps_its_settings(engine_dsn, connect, folder):
     (folder / "shop.py").write_text(DECORATED)
     runner = (as_role(engine_dsn, "mdm_worker"), "--handlers", "shop", "--drain")

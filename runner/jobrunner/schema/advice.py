@@ -40,7 +40,7 @@ class NoKinds:
 
 def why_no_kinds(conn: Connection) -> NoKinds | None:
     """Return why the built-in kinds are missing, or None if they are installed."""
-    if bookkeeping.has_functions_of_kinds(conn):
+    if bookkeeping.has_kinds(conn):
         return None
     if not bookkeeping.is_installed(conn):
         return NoKinds("this database has no schema mdm", INSTALL)

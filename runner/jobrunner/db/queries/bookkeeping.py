@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, LiteralString, TypeAlias
+from typing import Any, Final, LiteralString, TypeAlias
 
 import psycopg
 
 Connection: TypeAlias = psycopg.Connection[Any]
+
+# The test of sql/setup/check_database.sql, in a form that needs no privilege on the schema.
+HAS_KINDS: Final = """(
+    exists (select from pg_catalog.pg_class
+        where relnamespace = to_regnamespace('mdm') and relname = 'v_reindex_progress')
+    or exists (select from pg_catalog.pg_proc
+        where pronamespace = to_regnamespace('mdm') and proname = 'reindex_chunk' and pronargs = 3))"""
 
 
 def job_schema_version(conn: Connection) -> int | None:
@@ -19,14 +26,14 @@ def job_schema_version(conn: Connection) -> int | None:
 
 def is_installed(conn: Connection) -> bool:
     """Return whether the database has mdm jobs. Calls none of its functions, which in a copy may be anybody's."""
-    return _has_function(conn, "job_schema_version", arguments=0)
+    return _has_function(conn, "job_schema_version")
 
 
-def _has_function(conn: Connection, name: str, *, arguments: int) -> bool:
+def _has_function(conn: Connection, name: str) -> bool:
     # Unlike to_regprocedure, this needs no privilege on the schema, so the caller gets to name the missing grant.
     query = """select exists (select from pg_proc
-        where pronamespace = to_regnamespace('mdm') and proname = %s and pronargs = %s)"""
-    return bool(scalar(conn, query, (name, arguments)))
+        where pronamespace = to_regnamespace('mdm') and proname = %s and pronargs = 0)"""
+    return bool(scalar(conn, query, (name,)))
 
 
 def is_copy(conn: Connection) -> bool:
@@ -35,13 +42,8 @@ def is_copy(conn: Connection) -> bool:
 
 
 def has_kinds(conn: Connection) -> bool:
-    """Tell whether the kinds of a master data platform stand on the engine: by a view of theirs."""
-    return bool(scalar(conn, "select to_regclass('mdm.v_reindex_progress') is not null"))
-
-
-def has_functions_of_kinds(conn: Connection) -> bool:
-    """Return whether the built-in handlers can run. Unlike their view, a function survives the loss of a table."""
-    return _has_function(conn, "reindex_chunk", arguments=3)
+    """Return whether the built-in kinds are installed."""
+    return bool(scalar(conn, f"select {HAS_KINDS}"))
 
 
 def installs_kinds(conn: Connection) -> bool:
@@ -139,7 +141,7 @@ def manages_event_triggers(conn: Connection) -> bool:
 
 def uses_roles(conn: Connection) -> bool:
     """Return False if the schema was installed with --no-roles."""
-    return not _has_function(conn, "_no_roles", arguments=0)
+    return not _has_function(conn, "_no_roles")
 
 
 def configure(conn: Connection, settings: Mapping[str, str]) -> None:

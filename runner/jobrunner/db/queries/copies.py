@@ -6,7 +6,9 @@ from typing import Any, Final, NamedTuple
 
 import psycopg
 
-LOSSES: Final = """
+from jobrunner.db.queries.bookkeeping import HAS_KINDS
+
+LOSSES: Final = f"""
     select pg_get_userbyid(t.relowner)::text,
       pg_get_userbyid(t.relowner) <> 'mdm_owner' and not exists (
         select from pg_catalog.pg_proc p where p.pronamespace = n.oid and p.proname = '_no_roles'),
@@ -18,7 +20,7 @@ LOSSES: Final = """
         where c.relnamespace = n.oid and c.relrowsecurity and p.polname in ('aa_job_tenant', 'aa_job_schedule_tenant')),
       has_schema_privilege(t.relowner, n.oid, 'usage') and has_table_privilege(t.relowner, v.oid, 'select'),
       has_schema_privilege(n.oid, 'usage'),
-      exists (select from pg_catalog.pg_class k where k.relnamespace = n.oid and k.relname = 'v_reindex_progress')
+      {HAS_KINDS}
     from pg_catalog.pg_namespace n
     join pg_catalog.pg_class t on t.relnamespace = n.oid and t.relname = 'aa_job'
     join pg_catalog.pg_class v on v.relnamespace = n.oid and v.relname = '_all_jobs'
