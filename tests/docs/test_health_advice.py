@@ -116,12 +116,14 @@ def test_advice_for_a_backup_login_without_a_principal_keeps_its_dumps_complete(
     _, [_example, principals, _binding, restriction] = section("docs/explanation/roles.md#restrict-a-login-to-a-tenant")
     installer.execute(principals)
     installer.execute(restriction)
-    enqueue(engine.session("shop"), "greet", {"name": "Ada Lovelace"})
+    job_id = enqueue(engine.session("shop"), "greet", {"name": "Ada Lovelace"})
     engine.session(server.user).execute("create role backup login in role pg_read_all_data")
+    engine.session(server.user).execute("create role stranger login in role mdm_producer")
 
-    assert principals in section(remedies(engine.dsn("ops"))["tenant reads"])[1]
-    installer.execute(principals)
+    _, [one_principal] = section(remedies(engine.dsn("ops"))["tenant reads"])
+    installer.execute(one_principal)
 
+    assert call(engine.session("stranger"), "get_job", job_id=job_id) == []
     assert "tenant reads" not in remedies(engine.dsn("ops"))
     assert b"Ada Lovelace" in dump_text(server.server, engine.dsn("backup"), "--enable-row-security")
 
