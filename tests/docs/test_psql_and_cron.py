@@ -165,13 +165,14 @@ def test_installation_is_maintained_dumped_restored_and_removed(tmp_path: Path) 
         live.psql("ops", "select cron.schedule('vacuum', '0 3 * * *', 'vacuum')")
         list_entries, remove_entries = examples(*REMOVE_ENTRIES)
         [drop_schema] = examples("reference/installation.md", "Drop the schema")
-        release_roles, drop_roles = examples("reference/installation.md", "Drop the roles")
+        list_definers, release_roles, drop_roles = examples("reference/installation.md", "Drop the roles")
         for queue, entries_left in (live, 7), (copy, 1):
             live.psql("ops", remove_entries, about=queue)
             assert len(live.superuser(list_entries)) == entries_left
             queue.psql(INSTALLER, drop_schema)
             run_entries(live)
         for queue in live, copy:
+            assert queue.psql(INSTALLER, list_definers) == []
             queue.psql(INSTALLER, release_roles)
         live.psql(INSTALLER, drop_roles)
         assert live.superuser("select rolname from pg_roles where rolname like 'mdm%'") == []
