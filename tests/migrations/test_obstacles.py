@@ -354,7 +354,7 @@ def test_yoyo_alone_names_the_command_and_applies_nothing(pg_server, empty_dsn, 
     command = [sys.executable, "-c", program, "apply", "--batch", "--no-config-file", "-d", address]
     done = subprocess.run([*command, data_dir("migrations")], capture_output=True, text=True, check=False)
     assert done.returncode == 1
-    assert "run `jobrunner migrate`" in done.stderr
+    assert "run `jobrunner migrate --engine`" in done.stderr
     assert "Traceback" not in done.stderr
     assert value(conn, "select to_regnamespace('mdm')") is None
     assert value(conn, "select (select count(*) from _yoyo_migration) + (select count(*) from yoyo_lock)") == 0
