@@ -17,7 +17,7 @@ declare
   c_prepared_remedy constant text := 'A prepared transaction is blocking vacuum. Have its coordinator finish it';
   c_standby_remedy constant text := 'A standby is blocking vacuum. End the long transaction on the standby';
   c_slot_remedy constant text :=
-    'An unused replication slot is blocking vacuum. Start its standby, or drop the slot if that is gone for good';
+    'An unused replication slot is blocking vacuum. Start its standby, or drop the slot if that will not return';
   v_now timestamptz := clock_timestamp();
   v_long_ago timestamptz := v_now - interval '10 minutes';
   v_sees_names boolean := mdm.bound_tenants() is null;  -- a login or application can be named after its tenant
