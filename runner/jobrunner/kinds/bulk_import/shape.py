@@ -20,8 +20,8 @@ HABITUAL_ROWS: Final = 3
 HABITUAL_SHARE: Final = 0.2
 RULER: Final = re.compile(r"[-=:_+ ]{3,}")
 REMARK: Final = re.compile(r"# |```|\(\d+ rows?( affected)?\)$")
-# How a spreadsheet saves a long number, such as a barcode, to CSV.
-ROUNDED: Final = re.compile(r"\d([.,]\d+)?E\+\d\d$")
+# How a spreadsheet saves a long number, such as a barcode, to CSV: Excel as 4.00638E+12, LibreOffice as 3.40123E+017.
+ROUNDED: Final = re.compile(r"\d([.,]\d+)?E\+\d{2,3}$")
 ODD_KEY: Final = re.compile("|".join(["#", RULER.pattern, REMARK.pattern, ROUNDED.pattern]))
 
 
