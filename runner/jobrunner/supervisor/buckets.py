@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from itertools import chain
 
 from jobrunner.db.queries.process import RateLimit
-from jobrunner.worker.local_rates import Cap, LocalRates
+from jobrunner.worker.local_rates import Cap, LocalRates, TokenRequest
 
 
 class SupervisorBuckets:
@@ -23,10 +23,10 @@ class SupervisorBuckets:
             self._rates[database] = [limit._replace(tenant_id=f"{database}/{limit.tenant_id}") for limit in limits]
             self._buckets.configure(chain(*self._rates.values()))
 
-    def take(self, database: str | None, jobs: Iterable[tuple[str | None, str]]) -> tuple[list[float | None], bool]:
+    def take(self, database: str | None, jobs: Iterable[TokenRequest]) -> tuple[list[float | None], bool]:
         """Return each job's delay, or None if it may run, and whether frequent polling is worthwhile."""
         with self._lock:
-            delays = [self._buckets.take(f"{database}/{tenant}", kind) for tenant, kind in jobs]
+            delays = [self._buckets.take(f"{database}/{tenant}", kind, priority) for tenant, kind, priority in jobs]
             return delays, self._buckets.awaited
 
     def refund(self, database: str | None, tenant_id: str | None, job_kind: str, taken_at: float) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 from jobrunner.db.queries.process import RateLimit
 from jobrunner.errors import JobrunnerError
+from jobrunner.worker.local_rates import TokenRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,9 +50,9 @@ class TenantRates:
 
 @dataclass(frozen=True, slots=True)
 class TakeTokens:
-    """Asks for a token for each (tenant, kind). The reply is that of SupervisorBuckets.take."""
+    """Asks for a token for each job. The reply is that of SupervisorBuckets.take."""
 
-    jobs: list[tuple[str | None, str]]
+    jobs: list[TokenRequest]
 
 
 @dataclass(frozen=True, slots=True)
