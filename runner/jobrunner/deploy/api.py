@@ -25,7 +25,7 @@ from jobrunner.db.session import Session
 from jobrunner.deploy.django_setup import is_set_up, with_fresh_connections
 from jobrunner.deploy.installation import find_installation
 from jobrunner.deploy.registration import Registered, log_outcome, register, register_at_start
-from jobrunner.deploy.unregistered import warn_of_unregistered
+from jobrunner.deploy.unregistered import registered_kinds, warn_of_unregistered
 from jobrunner.errors import SchemaError, UsageError
 from jobrunner.execution.environment import able
 from jobrunner.job import Handler
@@ -95,7 +95,7 @@ def _prepare(dsn: Dsn, handlers: Mapping[str, Handler], known: Iterable[str]) ->
         schema.require_schema(session.connection(), role="mdm_worker")
         register_at_start(session, handlers, known=known)
         usable = able(handlers, os.environ, named=False)
-        warn_of_unregistered(session, usable, ["MODULE"])
+        warn_of_unregistered(usable, registered_kinds(session, usable), ["MODULE"])
     if is_set_up():
         return {kind: with_fresh_connections(handler) for kind, handler in usable.items()}
     return usable

@@ -17,9 +17,9 @@ def registered_kinds(session: Session, handlers: Mapping[str, object]) -> set[st
     return {each.job_kind for each in session.run(job_kind_settings(kinds=list(handlers)))}
 
 
-def warn_of_unregistered(session: Session, handlers: Mapping[str, object], modules: Sequence[str]) -> None:
-    """Warn of each kind that is not registered. `modules` define the handlers; entry points need none."""
-    for kind in sorted(handlers.keys() - registered_kinds(session, handlers)):
+def warn_of_unregistered(handlers: Mapping[str, object], registered: set[str], modules: Sequence[str]) -> None:
+    """Warn of each kind that is not `registered`. `modules` define the handlers; entry points need none."""
+    for kind in sorted(handlers.keys() - registered):
         remedy = reworded(_registration_advice(kind, handlers[kind], modules))
         event(logging.WARNING, "kind_not_registered", job_kind=kind, remedy=remedy)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable
 from contextlib import closing
 from functools import cache, wraps
@@ -14,7 +15,16 @@ from jobrunner.db.session import Session
 from jobrunner.errors import SchemaError
 from jobrunner.job import Context, Handler, Job
 from jobrunner.launcher import reworded
+from jobrunner.logs import event
 from jobrunner.schema import why_no_kinds
+
+
+def warn_of_uninstalled(kind: str, remedy: str, *, is_registered: bool) -> None:
+    """Warn that the runner waits for this kind."""
+    if is_registered:
+        event(logging.WARNING, "kind_not_installed", job_kind=kind, remedy=remedy)
+    else:
+        event(logging.WARNING, "kind_not_registered", job_kind=kind, remedy=remedy)
 
 
 def once_installed(handler: Handler, kind: str, target: Target) -> Handler:
