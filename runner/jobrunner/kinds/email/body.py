@@ -25,19 +25,30 @@ Part = list[bytes]
 
 def encode_body(email: Email) -> Part:
     """Return the outermost part."""
+    text = _unless_blank(email.text, email.html)
+    html = _unless_blank(email.html, email.text)
     pictures: list[Part] = []
     files: list[Part] = []
     for attachment in email.attachments:
-        if attachment.content_id and email.html is not None:
+        if attachment.content_id and html is not None:
             pictures.append(_file(attachment, "inline"))
         else:
             files.append(_file(attachment, "attachment"))
     versions = []
-    if email.text is not None:
-        versions.append(_text(email.text, "plain"))
-    if email.html is not None:
-        versions.append(_multipart('related; type="text/html"', [_text(email.html, "html"), *pictures]))
+    if text is not None:
+        versions.append(_text(text, "plain"))
+    if html is not None:
+        versions.append(_multipart('related; type="text/html"', [_text(html, "html"), *pictures]))
     return _multipart("mixed", [_multipart("alternative", versions), *files])
+
+
+def _unless_blank(version: str | None, other: str | None) -> str | None:
+    """Leave out a blank version if the other has content: a mail program shows only one, even if that is blank."""
+    return None if _is_blank(version) and not _is_blank(other) else version
+
+
+def _is_blank(version: str | None) -> bool:
+    return not version or version.isspace()
 
 
 def _text(text: str, subtype: str) -> Part:
