@@ -35,6 +35,7 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
+  c_first_time constant timestamptz := '4714-11-24 00:00:00+00 BC';
   v_kept int := 0;
   v_size int;
   v_ids bigint[];
@@ -77,8 +78,11 @@ begin
       return;
     end if;
     v_kept := v_kept + cardinality(v_ids) - v_count;
-    -- A whole batch of one microsecond must not stop the search.
-    o_from := case when v_count = 0 and v_last = o_from then v_last + interval '1 microsecond' else v_last end;
+    -- A whole batch of one microsecond must not stop the search, even at -infinity, where adding has no effect.
+    o_from := case
+      when v_count = 0 and v_last = o_from then greatest(v_last + interval '1 microsecond', c_first_time)
+      else v_last
+    end;
   end loop;
 end
 $$;

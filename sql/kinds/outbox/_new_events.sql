@@ -201,7 +201,8 @@ begin
 end
 $$;
 
--- Returns whether an event from before p_before still waits for its deliveries to be created.
+-- Returns whether an event from before p_before still waits for its deliveries to be created. An event that is dated in
+-- the future counts too, because its age is unknown, and many of them would hide the events behind them.
 -- Reads only the oldest events. Any dispatch job plans everybody's events, so a backlog counts for a bound login too,
 -- whose own events may be behind it.
 create or replace function mdm._has_new_events(p_before timestamptz)
@@ -225,7 +226,7 @@ begin
         and o.dispatched_at is null
       order by o.id
       limit c_limit) e
-    where e.created_at < p_before
+    where (e.created_at < p_before or e.created_at > clock_timestamp())
       and (c_tenant_ids is null or e.tenant_id = any (c_tenant_ids) or e.place = c_limit));
 end
 $$;

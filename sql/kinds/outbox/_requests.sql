@@ -79,6 +79,7 @@ $$;
 -- Returns the webhook-id and the body of an event.
 -- Event numbers repeat after a point-in-time restore, and consumers drop IDs that they have seen, so the ID includes
 -- the time. An event that was planned before p_cutover may have been posted without it, and keeps that ID.
+-- to_char returns NULL for an infinite time, which leaves an ID without the time, and a null timestamp.
 create or replace function mdm._render_event(p_event_id bigint, p_cutover timestamptz)
 returns table (webhook_id text, body text)
 language sql
@@ -92,9 +93,8 @@ as $$
       'timestamp', to_char(o.created_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'), 'data', o.payload)::text
   from mdm.aa_outbox_event o
   cross join lateral (
-    select 'evt_' || o.id
-      || case when o.planned_at >= p_cutover then to_char(o.created_at at time zone 'UTC', '_YYYYMMDDHH24MISSUS')
-        else '' end
+    select 'evt_' || o.id || coalesce(
+      case when o.planned_at >= p_cutover then to_char(o.created_at at time zone 'UTC', '_YYYYMMDDHH24MISSUS') end, '')
   ) i (webhook_id)
   where o.id = p_event_id
   offset 0;

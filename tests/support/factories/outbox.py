@@ -10,6 +10,13 @@ from psycopg.types.json import Jsonb
 from devkit.demo.hooks import SECRET
 from factories.jobs import Connection, Row, call, rows, value
 
+# The limits of PostgreSQL, of Python and of a job's available_at, and times on both sides of them.
+ODD_TIMES = (
+    "-infinity", "4714-11-24 00:00:00Z BC", "0001-12-31 23:59:59Z BC", "0001-01-01 00:00:00Z", "1969-12-31 23:59:59Z",
+    "9998-12-31 23:59:59Z", "9999-12-30 00:00:00Z", "9999-12-31 23:59:59Z", "10000-01-01 00:00:00Z",
+    "294276-12-31 23:59:59.999999Z", "infinity",
+)  # fmt: skip
+
 
 def make_endpoint(conn: Connection, tenant_id: UUID, url: str = "http://127.0.0.1/", *event_types: str) -> UUID:
     """Register a consumer."""

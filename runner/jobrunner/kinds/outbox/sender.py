@@ -38,7 +38,7 @@ class _Endpoint:
 class Sender:
     """Posts the deliveries that one job has claimed, at most `per_endpoint` at a time to each endpoint."""
 
-    def __init__(self, poster: Poster, per_endpoint: int, on_result: Callable[[Posted], None]) -> None:
+    def __init__(self, poster: Poster, per_endpoint: int, on_result: Callable[[Posted, str | None], None]) -> None:
         self._poster = poster
         self._per_endpoint = per_endpoint
         self._on_result = on_result
@@ -71,7 +71,7 @@ class Sender:
         """Return the results since the last call."""
         for task in [task for task in self._tasks if task.done()]:
             self._tasks.remove(task)
-            task.result()  # raises what a post did not expect
+            task.result()  # a post that died without a result would keep the job waiting for ever
         results = self._results
         self._results = []
         self._halted.clear()
@@ -130,6 +130,6 @@ class Sender:
 
     def _report(self, delivery: Delivery, answer: Answer) -> None:
         self._held_characters -= len(delivery.body)
-        posted = Posted(delivery.event_id, delivery.endpoint_id, *answer)
+        posted = Posted(delivery.event_id, delivery.endpoint_id, answer.status, answer.error, answer.retry_after)
         self._results.append(posted)
-        self._on_result(posted)
+        self._on_result(posted, answer.unexpected)
