@@ -29,6 +29,10 @@ SQL_FACTS = """
     union all
     select format('sql %s', proname) from routines
     union all
+    -- The search guide has users name this private function in a trigger.
+    select format('sql %s returns %s', oid::regprocedure, prorettype::regtype)
+    from pg_proc where oid = to_regprocedure('mdm._set_search_vector()')
+    union all
     select format('sql %s has %s %s at %s', proname, a.name, a.type::regtype, a.n)
     from routines, unnest(proargnames, coalesce(proallargtypes, proargtypes)) with ordinality a (name, type, n)
     union all
