@@ -12,7 +12,9 @@ from docservices import Services
 from servers.cluster import ROOT, PgServer, missing
 
 FOLDER = ROOT / "docs/built-in-jobs"
-GUIDES = ("email", "email-support", "imports", "reindexing", "webhooks", "virus-scans", "index-builds", "pausing")
+GUIDES = (
+    "email", "email-support", "imports", "search", "reindexing", "webhooks", "virus-scans", "index-builds", "pausing",
+)  # fmt: skip
 NEEDS = re.compile(r"You need the built-in jobs, which `(.+?)` installs.* \[the logins? .+?\]\((.+?)#(.+?)\)")
 
 

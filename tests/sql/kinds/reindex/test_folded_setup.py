@@ -13,7 +13,7 @@ from jobrunner import schema
 from jobrunner.errors import SchemaError
 from servers.cluster import ROOT, database
 
-GUIDE = [block.text for block in blocks(ROOT / "docs/built-in-jobs/reindexing.md")]
+GUIDE = [block.text for block in blocks(ROOT / "docs/built-in-jobs/search.md")]
 [REGISTER] = [text for text in GUIDE if "'mdm.folded_vector'" in text]
 [FOLLOW_KEYS] = [text for text in GUIDE if "create or replace trigger" in text]
 
@@ -75,5 +75,10 @@ def test_copy_keeps_the_setup_unless_its_owner_is_not_trusted(pg_server, fresh_d
     with database(pg_server) as dsn:
         statements = (statement for statement in dump.split(b"\n\n") if b"EVENT TRIGGER" not in statement)
         load(pg_server.server, hand_to_plain_owner(dsn), b"\n".join(statements))
-        with pytest.raises(SchemaError, match="its search vectors come from"):
+        with pytest.raises(SchemaError, match=r"(?s)its search vectors come from.*search\.md#follow-changed-keys"):
             schema.migrate(dsn)
+        with psycopg.connect(dsn, autocommit=True) as copy:  # as the hint says
+            copy.execute("drop function mdm._search_vector")
+            assert schema.migrate(dsn).adopted
+            copy.execute(REGISTER + FOLLOW_KEYS)
+            assert_changed_key_is_found(copy)
