@@ -22,7 +22,7 @@ TRUTH_VALUES: Final = {
     **dict.fromkeys(("falsk", "usann", "falskt", "epätosi", "fałsz", "nepravda", "hamis", "yanliş", "fals"), "false"),
     **dict.fromkeys(("ложь", "хибність", "ψευδες", "ψευδης"), "false"),
 }
-NUMBER: Final = re.compile(r"([-+]?)(\d+)(?:[.,](\d+))?(?:E\+(\d\d))?")
+NUMBER: Final = re.compile(r"([-+]?)(\d+)(?:[.,](\d+))?(?:E\+(\d{2,3}))?")
 # From this length on, a spreadsheet saves a number with six digits and an exponent, as in 4.00638E+12.
 LONG_DIGITS: Final = 12
 SHORT_YEARS_FROM: Final = 1930  # as in Excel

@@ -1,4 +1,4 @@
-"""The rejects file: CSV that is safe to open in a spreadsheet, and that can be corrected and imported.
+"""The rejects file: a table without formulas, as CSV or as a sheet, that can be corrected and imported.
 
 It is written from the staged rows, so it can be exported at any time.
 """
@@ -44,6 +44,12 @@ SKIP_COLUMN: Final = "import_skip"
 OWN_COLUMNS: Final = (LINE_COLUMN, ERROR_COLUMN, OPTIONS_COLUMN, TYPED_COLUMN, SKIP_COLUMN)
 OPTION_TYPES: Final = {"merge": bool, "exact_keys": bool, "formats": dict, "ignore": list}
 CELLS_KEY: Final = "import_cells"
+OMITTED_KEY: Final = "import_omitted"
+# A sheet cannot show that a row is short, or has an empty cell too many. This surplus cell keeps the row rejected.
+WRONG_WIDTH: Final = "check the columns of this row, then clear this cell"
+SURPLUS_CELLS: Final = (
+    "the row goes on after the last column: put each value in its column, and clear the cells after it"
+)
 
 # A spreadsheet that expects another delimiter also starts a cell after a semicolon, tab or line break.
 CELL_START: Final = r"(^|[;\t\r\n])"
@@ -66,15 +72,22 @@ class FileLayout:
     padded: list[int] = field(default_factory=list)  # the columns in which the job takes 250.00 and 250 for one key
 
 
-class _TypedAmount(str):
-    """An amount such as 1.250 from a source without a decimal mark. Only TYPED_COLUMN can say what it means."""
+class DoesNotFit(Exception):
+    """A sheet cannot hold these rejects."""
+
+
+class _Typed(str):
+    """JSON that only TYPED_COLUMN tells from text, such as the amount 1.250 from a source without a decimal mark."""
 
     __slots__ = ()
 
 
-def unreadable_row(problem: str, cells: list[Any]) -> dict[str, Any]:
-    """Return the staged attributes of a line that has no usable columns. The job rejects it with `problem`."""
-    return {ERROR_COLUMN: problem, CELLS_KEY: cells}
+def unreadable_row(problem: str, cells: list[Any], omitted: int) -> dict[str, Any]:
+    """Return the staged attributes of a line that has no usable columns. The job rejects it with `problem`.
+
+    `omitted` counts the empty cells at the end that a sheet has left out, which are no fault.
+    """
+    return {ERROR_COLUMN: problem, CELLS_KEY: cells} | ({OMITTED_KEY: omitted} if omitted > 0 else {})
 
 
 def incomplete_key(problem: str, parts: list[Any]) -> dict[str, Any]:
@@ -93,21 +106,34 @@ def layout_of_rows(attributes: Iterable[Attribute], rows: Iterable[RejectedRow])
     return FileLayout(["entity_key", *names], 0, columns)
 
 
-def write_rejects(
-    out: IO[str], rows: Iterable[RejectedRow], layout: FileLayout, *, merge: bool, exact_keys: bool
-) -> int:
-    """Write a rejects file, and return its number of rows."""
+def write_csv(out: IO[str], lines: Iterator[list[str]]) -> int:
+    """Write a header and its rows, and return the number of rows."""
+    writer = csv.writer(out)
+    writer.writerow(next(lines))
+    count = 0
+    for line in lines:
+        writer.writerow(line)
+        count += 1
+    return count
+
+
+def reject_lines(
+    rows: Iterable[RejectedRow], layout: FileLayout, *, merge: bool, exact_keys: bool, is_sheet: bool
+) -> Iterator[list[str]]:
+    """Yield the header and the rows of a rejects file. Each row starts with its line in the source."""
     options = {"merge": merge, "exact_keys": exact_keys, "formats": layout.formats, "ignore": layout.ignore}
     options = {name: value for name, value in options.items() if value}
     own = [LINE_COLUMN, ERROR_COLUMN] + [OPTIONS_COLUMN] * bool(options) + [TYPED_COLUMN] * layout.is_typed
     remaining = iter(rows)
     first = list(islice(remaining, 1))
     own += [SKIP_COLUMN for row in first if row.has_repeats]
-    writer = csv.writer(out)
-    writer.writerow(map(_escape, [*own, *layout.header]))
-    count = 0
+    escape = _escape_in_sheet if is_sheet else _escape
+    yield list(map(escape, [*own, *layout.header]))
     for row in chain(first, remaining):
-        cells = _cells(row, layout)
+        staged = JSON.decode(row.attributes or "{}")
+        cells = _cells(row, staged, layout)
+        if is_sheet:
+            cells = _in_sheet(cells, staged, layout)
         typed = [name for name, cell in zip(layout.header, cells, strict=False) if _needs_type(cell, merge=merge)]
         values = {
             LINE_COLUMN: row.row_no,
@@ -116,13 +142,24 @@ def write_rejects(
             TYPED_COLUMN: typed or "",
             SKIP_COLUMN: fingerprint(list(map(_text, cells))) if row.superseded_by else "",
         }
-        writer.writerow(map(_escape, [*(values[name] for name in own), *cells]))
-        count += 1
-    return count
+        yield list(map(escape, [*(values[name] for name in own), *cells]))
 
 
-def _cells(row: RejectedRow, layout: FileLayout) -> list[Any]:
-    staged = JSON.decode(row.attributes or "{}")
+def _in_sheet(cells: list[Any], staged: Any, layout: FileLayout) -> list[Any]:
+    """Spell out what a sheet would lose: a carriage return, and the wrong width of a row."""
+    width = len(layout.header)
+    if layout.is_typed:  # CSV is read without carriage returns
+        cells = [_Typed(json.dumps(one, ensure_ascii=False)) if _has_return(one) else one for one in cells]
+    is_complete = len(cells) == width or (isinstance(staged, dict) and OMITTED_KEY in staged)
+    padded = cells + [""] * (width - len(cells))
+    return padded if is_complete or any(cells[width:]) else [*padded[:width], WRONG_WIDTH]
+
+
+def _has_return(cell: Any) -> bool:
+    return type(cell) is str and "\r" in cell
+
+
+def _cells(row: RejectedRow, staged: Any, layout: FileLayout) -> list[Any]:
     keys = _key_cells(row, staged, layout)
     cells = [keys.get(position, "") for position in range(len(layout.header))]
     if not isinstance(staged, dict):
@@ -152,7 +189,7 @@ def _spell(text: str, data_type: str, convention: str | None) -> str:
     if data_type == "number":
         return spell_number(text, convention)
     if convention is None and "." in text and all(read_number(text)):
-        return _TypedAmount(text)
+        return _Typed(text)
     return spell_amount(text, convention)
 
 
@@ -164,7 +201,7 @@ def _plain_error(cell: Any) -> Any:
 
 
 def _needs_type(cell: Any, *, merge: bool) -> bool:
-    return not isinstance(cell, str) or isinstance(cell, _TypedAmount) or (merge and cell is ABSENT)
+    return not isinstance(cell, str) or isinstance(cell, _Typed) or (merge and cell is ABSENT)
 
 
 def _text(cell: Any) -> str:
@@ -177,12 +214,18 @@ def _escape(cell: Any) -> str:
     return text if NEGATIVE_NUMBER.fullmatch(text) else TO_ESCAPE.sub(r"\1'", text)
 
 
+def _escape_in_sheet(cell: Any) -> str:
+    """A text in a sheet is no formula. So only double an apostrophe that would be taken for an escape."""
+    return ESCAPED.sub(r"\1''", _text(cell))
+
+
 def restored(table: Table) -> Table:
     """If the table is a rejects file, apply and remove its own columns, and undo the escaping."""
     own = {name: at for at, name in enumerate(table.header) if name in OWN_COLUMNS}
     if not own:
         return table
     header = [_unescape(name) for name in table.header if name not in own]
+    is_sheet = not table.is_delimited and table.header_line is not None
 
     def own_value(row: Row, name: str) -> Any:
         cell = row[1][own[name]] if name in own and own[name] < len(row[1]) else ""
@@ -205,13 +248,17 @@ def restored(table: Table) -> Table:
             if line in skipped_lines:
                 continue
             cells = data(written)
+            problem = written.problem if isinstance(written, Malformed) else None
+            if is_sheet:
+                problem = SURPLUS_CELLS if any(cells[len(header) :]) else problem
+                cells = cells if problem else (cells + [""] * len(header))[: len(header)]
             typed = own_value((line, written), TYPED_COLUMN) or []
             if not isinstance(typed, list):
                 raise ImportFileError(f"line {line}: {TYPED_COLUMN} is not a list of columns: restore or clear it")
             for position, name in enumerate(header[: len(cells)]):
                 if name in typed:
                     cells[position] = _decode(cells[position]) if cells[position] else ABSENT
-            yield line, Malformed(cells, written.problem) if isinstance(written, Malformed) else cells
+            yield line, Malformed(cells, problem) if problem else cells
 
     recorded = _common_options((row[0], own_value(row, OPTIONS_COLUMN)) for row in table.rows())
     notes = [f"the file is imported like its source: {json.dumps(recorded, ensure_ascii=False)}"] if recorded else []
@@ -224,6 +271,7 @@ def restored(table: Table) -> Table:
         header=header,
         rows=rows,
         is_typed=table.is_typed or TYPED_COLUMN in own,
+        is_delimited=table.is_delimited or is_sheet,  # its errors and rounded keys are texts, as in CSV
         recorded=recorded,
         notes=(*table.notes, *notes),
     )
@@ -256,13 +304,12 @@ def _unescape(cell: Any) -> Any:
 
 
 def _decode(cell: Any) -> Any:
-    """Read a number, list or object. A cell that was corrected to anything else stays as it is."""
+    """Read a number, list, object, or text with a carriage return. Any other correction stays as it is."""
     if type(cell) is str:
         with suppress(ValueError, RecursionError):
             value = JSON.decode(cell)
             check_depth(cell)
-            if isinstance(value, Number | list | dict) and not NOT_STORABLE.search(
-                json.dumps(value, ensure_ascii=False)
-            ):
+            is_typed = isinstance(value, Number | list | dict) or _has_return(value)
+            if is_typed and not NOT_STORABLE.search(json.dumps(value, ensure_ascii=False)):
                 return value
     return cell

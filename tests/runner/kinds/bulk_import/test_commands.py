@@ -151,7 +151,8 @@ def test_summary_counts_and_shows_changes_and_warns_of_erased_values(conn, comma
         "entity ber (line 2): area_km2 changes from 891 to null",
         'entity rom (line 4): name changes from "Roma" to "Rome"',
         "line 6: name is required",
-        "warning: 1 stored value would be erased, in 'area_km2'; --merge keeps attributes that have no column",
+        "warning: 1 stored value would be erased, in 'area_km2'; a blank cell erases its value even with --merge, "
+        "which keeps only attributes that have no column",
         "1 new, 2 changed, 1 unchanged",
         "4 would be imported, 1 rejected",
     ]
@@ -213,7 +214,7 @@ def test_interrupted_command_keeps_the_rejects_file_and_a_later_one_exports_it(
 
     run(bulk_import, conn, claimed_import(conn))
     with monkeypatch.context() as patch:
-        patch.setattr(export, "write_rejects", lambda out, *_, **__: interrupt(out.write("half a file")))
+        patch.setattr(export, "write_csv", lambda out, *_, **__: interrupt(out.write("half a file")))
         assert incli.run(dsn, "imports", "rejects", import_id, str(path))[0] == 130
     assert {one.name: one.read_text() for one in tmp_path.iterdir()} == {"in.csv": FAULTY, "out.csv": "earlier rejects"}
 
