@@ -9,6 +9,7 @@ from typing import Any, Final
 from jobrunner.kinds.bulk_import.keys import key_part, split_key
 from jobrunner.kinds.bulk_import.rejects import ESCAPED
 from jobrunner.kinds.bulk_import.shape import ROUNDED
+from jobrunner.kinds.bulk_import.table import Formatted
 
 NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
 # Shopify's exports write '4006381333931, so that a spreadsheet keeps the digits.
@@ -60,14 +61,14 @@ class DoubtfulRows:
 def _suspicious_text(column: str, lines: Sequence[int], cells: Sequence[Any]) -> str | None:
     """Point out the first cell that another program may have put in place of the real value."""
     joined = "\0".join(map(str, cells))
-    if not any(marker in joined for marker in (*NULL_MARKERS, "E+")):
+    if not any(marker in joined for marker in (*NULL_MARKERS, "E+")) and Formatted not in map(type, cells):
         return None
     for line, cell in zip(lines, cells, strict=True):
         if type(cell) is str and cell in NULL_MARKERS:
             return (
                 f"column {column!r}, line {line}: {cell} is stored as text; if it means no value, pass --null '{cell}'"
             )
-        if type(cell) is str and ROUNDED.match(cell):
+        if (type(cell) is str and ROUNDED.match(cell)) or (type(cell) is Formatted and cell.is_rounded):
             return f"column {column!r}, line {line}: {cell} is stored as text, but may be a number that lost its digits"
     return None
 

@@ -217,11 +217,13 @@ def _moment(value: object) -> str:
 
 
 def _digits(stored: str) -> str:
-    """Write a number without an exponent, and without the binary noise after its 15th digit."""
-    if stored.removeprefix("-").isdigit():
-        return str(int(stored))
+    """Write a number without an exponent, and without binary noise. A whole number that is written out is exact."""
+    whole = stored.removesuffix(".0")
+    if whole.removeprefix("-").isdigit():
+        return str(int(whole))
     value = float(stored)
     if value % 1 == 0 and abs(value) < 2**63:
-        return str(int(value))
+        # repr has the fewest digits that identify the float. int(3.40123451234567e17) would end in 566976.
+        return str(int(Decimal(repr(value))))
     text = f"{value:.{PRECISION_DIGITS}g}"
     return f"{Decimal(text):f}" if "e" in text else text
