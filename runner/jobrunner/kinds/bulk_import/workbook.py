@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pickle
 import zipfile
-import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice, takewhile
@@ -22,9 +21,6 @@ from jobrunner.kinds.bulk_import.xlsx import Sheet, Workbook
 # Worksheets are streamed, but shared strings and styles are held in memory.
 MAX_SHARED_BYTES: Final = 128 << 20
 SPOOLED_ROWS: Final = 200
-DAMAGED: Final = (
-    zipfile.BadZipFile, zlib.error, ArithmeticError, EOFError, LookupError, OSError, SyntaxError, TypeError, ValueError,
-)  # fmt: skip
 OTHER_FORMATS: Final = {"content.xml": "an OpenDocument file", "xl/workbook.bin": "an xlsb workbook"}
 
 
@@ -32,7 +28,8 @@ OTHER_FORMATS: Final = {"content.xml": "an OpenDocument file", "xl/workbook.bin"
 def open_workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions) -> Iterator[Table]:
     """Read the named sheet, or the only visible one that has the key column.
 
-    Parsing is the slow part, so it happens once, and the rows wait in a temporary file.
+    Parsing is the slow part, so it happens once, and the rows wait in a temporary file. Damage therefore shows here,
+    and never while the caller reads the rows.
     """
     merged: list[MergedRange] = []
     with TemporaryFile() as spool:
@@ -60,10 +57,13 @@ def open_workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions)
 
 @contextmanager
 def _readable() -> Iterator[None]:
+    """Report any failure as damage. zipfile, each of its decompressors and the XML parser have their own errors."""
     try:
         yield
-    except DAMAGED as error:
-        raise ImportFileError(f"the file is not a readable xlsx workbook ({error}): save it as xlsx or CSV") from None
+    except ImportFileError:
+        raise
+    except Exception as error:
+        raise ImportFileError(f"the file is not a readable xlsx workbook ({error}): save it as xlsx or CSV") from error
 
 
 def _check_archive(archive: zipfile.ZipFile) -> None:
