@@ -22,6 +22,18 @@ as $$
     limit p_limit) n;
 $$;
 
+-- Returns whether two sets of attributes are equal, if a null attribute counts as an absent one. Nulls inside a value
+-- do count, so jsonb_strip_nulls alone would not do: the attributes that both sides have must also be exactly equal,
+-- which they are if the order of a merge makes no difference.
+create or replace function mdm._has_same_values(p_old jsonb, p_new jsonb)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_old = p_new or (p_old || p_new = p_new || p_old and jsonb_strip_nulls(p_old) = jsonb_strip_nulls(p_new));
+$$;
+
 -- Decides the outcome of each row of a chunk, and the attributes that its entity gets.
 -- After a replay, later imports may already have written an entity. The result is as if they had come last: one that
 -- replaced the entity supersedes the row, and one that merged keeps its attributes.
@@ -60,7 +72,7 @@ as $$
       when p.error is not null then 'rejected'
       when p.entity_id is null then 'new'
       when p.is_replaced then 'superseded'
-      when r.result = p.stored then 'unchanged'
+      when mdm._has_same_values(p.stored, r.result) then 'unchanged'
       else 'changed'
     end,
     p.error

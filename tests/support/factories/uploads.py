@@ -112,7 +112,7 @@ def counts(conn, import_id):
     return tuple(report[name] for name in ("new", "changed", "unchanged", "rejected"))
 
 
-def submit(conn, tenant, type_id, given, **options):
+def staged(conn, tenant, type_id, given, **options):
     """Stage a mapping of keys to attributes with the documented functions; options: merge, exact_keys."""
     import_id = value(conn, "select mdm.create_import(%s, %s, 'api')", tenant, type_id)
     for number, (key, attributes) in enumerate(given.items(), 1):
@@ -121,5 +121,11 @@ def submit(conn, tenant, type_id, given, **options):
             (import_id, number, key, Jsonb(attributes)),
         )
     call(conn, "configure_import", import_id=import_id, **options)
+    return import_id
+
+
+def submit(conn, tenant, type_id, given, **options):
+    """Stage rows as `staged` does, and submit them."""
+    import_id = staged(conn, tenant, type_id, given, **options)
     call(conn, "submit_import", import_id=import_id)
     return import_id

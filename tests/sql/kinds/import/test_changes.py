@@ -16,6 +16,7 @@ from factories.uploads import (
     imported,
     outcomes,
     run_chunks,
+    staged,
     submit,
     the_import,
     upload,
@@ -51,6 +52,58 @@ def test_report_counts_changes_and_unchanged_entities_are_not_rewritten(conn, te
         {"row": 1, "key": "a", "attribute": "staff", "old": 5, "new": None},
         {"row": 3, "key": "c", "attribute": "name", "old": "x" * 100 + "...", "new": None},
     ]
+
+
+@pytest.mark.parametrize("merge", [False, True])
+def test_null_attribute_equals_an_absent_one_but_a_null_inside_a_value_counts(conn, tenant, unit, merge):
+    add_attribute(conn, unit, "extra", "json")
+    stored = {
+        "gets a blank": {"name": "A"},
+        "loses a null": {"name": "A", "note": None},
+        "both": {"staff": None, "extra": '{"a": null}'},
+        "filled": {"name": "A"},
+        "erased": {"name": "A"},
+        "nested": {"extra": '{"a": null}'},
+    }
+    given = {
+        "gets a blank": {"name": "A", "note": ""},
+        "loses a null": {"name": "A"},
+        "both": {"note": None, "extra": '{"a": null}'},
+        "filled": {"name": "A", "note": "new", "staff": ""},
+        "erased": {"name": ""},
+        "nested": {"extra": "{}"},
+    }
+    run_import(conn, tenant, unit, stored)
+    versions = "select entity_key, ctid::text from mdm.ddm_entity"
+    before = set(conn.execute(versions))
+    import_id = staged(conn, tenant, unit, given, merge=merge)
+    preview = value(conn, "select mdm.preview_import(%s)", import_id)
+    call(conn, "submit_import", import_id=import_id)
+    run_chunks(conn, claimed_import(conn), 2)
+
+    assert {key for key, _ in set(conn.execute(versions)) - before} == {"filled", "erased", "nested"}
+    assert entities(conn, tenant)["filled"] == {"name": "A", "note": "new", "staff": None}
+    report = the_import(conn, import_id)["report"]
+    assert (report["changed"], report["unchanged"], report["erased"]) == (3, 3, 1)
+    assert [change["key"] for change in report["changes"]] == ["filled", "erased", "nested"]
+    assert preview == report | {"first_rejects": []}
+
+
+def test_blank_required_attribute_is_rejected_even_if_the_entity_lacks_it(conn, tenant, unit):
+    run_import(conn, tenant, unit, {"a": {"name": "A"}})
+    add_attribute(conn, unit, "city", required=True)
+    import_id = run_import(conn, tenant, unit, {"a": {"name": "A", "city": ""}})
+    assert outcomes(conn, import_id) == [("rejected", "city is required")]
+
+
+@pytest.mark.slow
+def test_preview_of_ordinary_rows_needs_no_temporary_files(conn, tenant):
+    names = [f"attribute_{number}" for number in range(25)]
+    type_id = make_type(conn, "article", searchable=[], other=names)
+    import_id = staged(conn, tenant, type_id, {str(n): dict.fromkeys(names, f"value {n}") for n in range(3000)})
+    with conn.transaction():
+        conn.execute("set local work_mem = '4MB'; set local temp_file_limit = 0")
+        assert value(conn, "select mdm.preview_import(%s)", import_id)["new"] == 3000
 
 
 def test_report_keeps_ten_changes(conn, tenant, unit):
