@@ -32,6 +32,7 @@ CASES = [
     ("<strong>K&uuml;hlschrank</strong>", ["Kühlschrank", "Kuehlschrank"], ["strong", "uuml"]),
     ('<P class="x">Caf&eacute;<br/>gro&szlig;&nbsp;&amp;&#160;gut</P>', ["cafe groß gut"], ["class", "br", "amp"]),
     ("Black&Decker; Bosch", ["Decker"], []),
+    ("R&D &amp K&uuml GROẞ", ["r d amp k uuml gross"], []),
     ("M&#252;ller K&#xFC;hl &#0;&#xD800;&#9999999; C&oelig;ur 5 m&sup2;", ["Mueller Kühl coeur m2"], ["252"]),
     ("<!-- wp -->CO<sub>2</sub><style>p {color: red}</style> gas<!-- wp -->", ["CO2 gas", "co 2"], ["wp", "red"]),
     ("L\u2019Oréal McDonalds Müller's", ["Loreal oreal", "McDonald's", "Mueller Muellers Mullers l"], []),

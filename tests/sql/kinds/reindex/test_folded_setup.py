@@ -16,6 +16,7 @@ from servers.cluster import ROOT, database
 GUIDE = [block.text for block in blocks(ROOT / "docs/built-in-jobs/search.md")]
 [REGISTER] = [text for text in GUIDE if "'mdm.folded_vector'" in text]
 [FOLLOW_KEYS] = [text for text in GUIDE if "create or replace trigger" in text]
+INDEX_SUGGESTIONS = [text for text in GUIDE if text.startswith(("create extension", "create index"))]
 
 
 def count(conn, typed):
@@ -53,11 +54,13 @@ def test_table_may_lack_the_key_until_the_function_is_registered(conn):
 @pytest.mark.slow
 def test_upgrade_keeps_the_setup_beside_a_lock_and_uninstall_removes_it(fresh_dsn, connect):
     conn = connect(dsn=fresh_dsn)
-    conn.execute(REGISTER + FOLLOW_KEYS)
+    for statement in REGISTER, FOLLOW_KEYS, *INDEX_SUGGESTIONS:
+        conn.execute(statement)
     with conn.transaction():
         conn.execute("lock table mdm.ddm_entity in share row exclusive mode")
         schema.migrate(fresh_dsn)
     assert schema.check(fresh_dsn).current
+    assert value(conn, "select to_regclass('mdm.entity_suggestions')")
     assert_changed_key_is_found(conn)
     schema.uninstall(fresh_dsn)
     assert value(conn, "select to_regnamespace('mdm')") is None
