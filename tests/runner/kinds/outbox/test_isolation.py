@@ -194,6 +194,7 @@ def test_dead_events_of_minus_infinity_do_not_stop_retention(conn, tenant):
     )
     old = make_event(conn, tenant)
     conn.execute("update mdm.aa_outbox_event set planned_at = now(), dispatched_at = '2020-01-01' where id = %s", [old])
+    conn.execute("set statement_timeout = '60s'")  # a failure would be an endless loop
     assert value(conn, "select mdm.compact_outbox()") == 1
 
 
