@@ -2,8 +2,7 @@
 -- job's kind lists in its setting redact.
 
 -- Returns the values that _redact hides in a JSON document: the strings and numbers under p_keys, at any depth.
--- The longest come first, because a shorter value may be part of a longer one, and replacing it first would leave the
--- rest of the longer one readable. Each is cut to p_max_characters, because megabytes are slow to escape and sort.
+-- A long one keeps only p_max_characters at each end, because megabytes are slow to escape and sort.
 create or replace function mdm._redacted_values(p_value jsonb, p_keys text[], p_max_characters int)
 returns text[]
 language sql
@@ -16,24 +15,34 @@ as $$
     cross join lateral jsonb_object_keys(o.value) k (key)
     cross join lateral jsonb_path_query(o.value -> k.key,
       'strict $.** ? (@.type() == "string" || @.type() == "number" && @.abs() < 1e100)') v (value)
-    cross join lateral left(v.value #>> '{}', p_max_characters) c (text)
+    cross join lateral concat(v.value #>> '{}') w (text)
+    cross join lateral concat(case
+      when length(left(w.text, 2 * p_max_characters)) < 2 * p_max_characters then w.text
+      else left(w.text, p_max_characters) || right(w.text, p_max_characters)
+    end) c (text)
     -- An error may quote a string with its escape sequences, as JSON and Python do, so return that form too.
-    cross join lateral (values (c.text), (btrim(to_jsonb(c.text)::text, '"'))) s (text)
+    -- A worker that parses 12.50 prints 12.5.
+    cross join lateral (
+      values (c.text), (btrim(to_jsonb(c.text)::text, '"')),
+        (case when jsonb_typeof(v.value) = 'number' and c.text like '%.%0'
+          then regexp_replace(c.text, '(?<!\.)0+$', '') end)) s (text)
     where lower(k.key) in (select lower(r.key) from unnest(p_keys) r (key))
       and s.text <> ''
-    group by s.text
-    order by length(s.text) desc);
+    group by s.text);
 $$;
 
 -- Returns an error, traceback or note of a job without the values that its kind redacts.
+-- A worker may send megabytes, which are slow to search, so only as much is kept as the largest step can hold.
 create or replace function mdm._redact_error(p_job_id bigint, p_text text)
 returns text
 language plpgsql
 stable
 parallel safe
 as $$
+declare
+  c_max_characters constant int := 65536;
 begin
-  return (mdm.redact_texts(p_job_id, array[p_text]))[1];
+  return (mdm.redact_texts(p_job_id, array[left(p_text, c_max_characters)]))[1];
 end
 $$;
 

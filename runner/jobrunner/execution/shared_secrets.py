@@ -8,13 +8,20 @@ from __future__ import annotations
 
 import json
 import re
+from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 from typing import Any, Final
 
+from jobrunner.execution.readings import readings
 from jobrunner.util.redaction import DISTINCT_LENGTH, REDACTED, secret_pattern
 
 MARK: Final = "\x01"  # stands for REDACTED at first, because a later value could match a part of that word
+MARKS: Final = re.compile(f"{MARK}+")
+ADDRESS_LENGTH: Final = 254
+CUT_BYTES: Final = 8000  # a text of this size may have been truncated
+ESCAPE_LENGTH: Final = 16  # of the longest escape sequence
+SPLIT_ESCAPE: Final = re.compile(r"([\\%][uUx]?[0-9a-fA-F]{0,7}){1,4}\Z")
 START_LENGTH: Final = 32  # a long value that the handler has shortened is recognized by this many characters
 NAME: Final = re.compile(r"\w+: |")  # names the error, and runners read it
 
@@ -37,15 +44,46 @@ class SharedSecrets:
         return result
 
     def _redact(self, text: str) -> str:
+        """Replace only when all matches are known, because a replacement would break an overlapping match."""
+        shown = list(self._mask_literal_values(text))
+        may_be_cut = len(text.encode(errors="replace")) >= CUT_BYTES
+        all_readings = list(readings(text))
+        for reading, origins in all_readings:
+            for start, end in self._matches(reading, may_be_cut=may_be_cut):
+                shown[origins[start] : origins[end]] = MARK * (origins[end] - origins[start])
+        # The end of a long value that is not complete is unknown, so the rest of the text counts too.
+        for value_start in {value[:START_LENGTH] for value in self._values if len(value) > START_LENGTH}:
+            for reading, origins in all_readings:
+                for start, end in _spans(reading, value_start):
+                    if set(shown[origins[start] : origins[end]]) != {MARK}:
+                        shown[origins[start] :] = MARK * (len(text) - origins[start])
+        return MARKS.sub(REDACTED, "".join(shown))
+
+    def _matches(self, text: str, *, may_be_cut: bool) -> Iterator[tuple[int, int]]:
+        """Yield the start and end of each whole value, and of those at which the text was cut."""
+        lowered = text.lower()
+        unsplit = SPLIT_ESCAPE.sub("", text)
+        for value in self._values:
+            if "@" in value[1:] and len(value) <= ADDRESS_LENGTH and value.lower() in lowered:
+                yield from (match.span() for match in re.finditer(secret_pattern(value), text, re.IGNORECASE))
+            else:
+                yield from _spans(text, value)
+            if may_be_cut and (length := _cut_length(text, value)):
+                yield 0, length
+            if may_be_cut and (length := _overlap(unsplit[-len(value) :], value)):
+                yield len(unsplit) - length, len(text)
+
+    def _mask_literal_values(self, text: str) -> str:
+        """Mask the values one by one, so that the fragments and short words between them can be recognized."""
         long_values = [value for value in self._values if len(value) >= DISTINCT_LENGTH]
         for value in long_values:
-            text = text.replace(value, MARK)
+            text = text.replace(value, MARK * len(value))
         for value in long_values:
-            text = _without_fragments(text, value)
+            text = _mask_fragments(text, value)
         for value in self._values[len(long_values) :]:
             if value in text:
-                text = re.sub(secret_pattern(value), MARK, text)
-        return text.replace(MARK, REDACTED)
+                text = re.sub(secret_pattern(value), MARK * len(value), text)
+        return text
 
     @cached_property
     def _values(self) -> list[str]:
@@ -69,15 +107,36 @@ class SharedSecrets:
                 yield value
 
 
-def _without_fragments(text: str, value: str) -> str:
-    """Remove what is left of a value at which the text was cut. An error loses its end, and a traceback its start."""
+def _spans(text: str, value: str) -> Iterator[tuple[int, int]]:
+    if len(value) >= DISTINCT_LENGTH:  # compiling a pattern for each of many values would be slow
+        start = text.find(value)
+        while start >= 0:
+            yield start, start + len(value)
+            start = text.find(value, start + len(value))
+    elif value in text:
+        yield from (match.span() for match in re.finditer(secret_pattern(value), text))
+
+
+def _mask_fragments(text: str, value: str) -> str:
+    """Mask what is left of a value at which the text was cut. An error loses its end, and a traceback its start."""
     if len(value) > START_LENGTH and (start := text.find(value[:START_LENGTH])) >= 0:
-        text = text[:start] + MARK
+        text = text[:start].ljust(len(text), MARK)
     if length := _overlap(text[-len(value) :], value):
-        text = text[:-length] + MARK
+        text = text[:-length] + MARK * length
     if length := _overlap(value, text[: len(value)]):
-        text = MARK + text[length:]
+        text = MARK * length + text[length:]
     return text
+
+
+def _cut_length(text: str, value: str) -> int:
+    """Return how much of a truncated text's start is left of a value. The cut may have split an escape sequence."""
+    if len(value) <= DISTINCT_LENGTH:
+        return 0
+    body = text[ESCAPE_LENGTH:]
+    if body[:ESCAPE_LENGTH] in value:
+        return ESCAPE_LENGTH + bisect_left(range(1, len(body) + 1), True, key=lambda size: body[:size] not in value)
+    start = text.rfind(value[-DISTINCT_LENGTH:], 0, 2 * ESCAPE_LENGTH)
+    return 0 if start < 0 else start + DISTINCT_LENGTH
 
 
 def _overlap(first: str, second: str) -> int:
