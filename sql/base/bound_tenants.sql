@@ -3,7 +3,7 @@
 -- which lets a platform restrict new and renamed logins.
 --
 -- It is volatile although it only reads. A stable function would keep its caller's snapshot, to which the table looks
--- empty after waiting for a TRUNCATE.
+-- empty after waiting for a rewrite or TRUNCATE.
 create or replace function mdm.bound_tenants()
 returns uuid[]
 language plpgsql
