@@ -13,6 +13,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from jobrunner import schema
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target, detect
+from jobrunner.db.display_times import DisplaySession
 from jobrunner.db.dsn_function import Dsn, current_dsn
 from jobrunner.db.queries.dashboard import READ_ONLY, Person, act, is_bound_login, person, read_only
 from jobrunner.db.session import Session
@@ -91,7 +92,7 @@ class Logins:
         self.expire()
         if len(self._logins) >= LOGINS_MAX:
             raise UsageError(f"{LOGINS_MAX} users are already logged in. Try again in a few minutes.")
-        session = Session(read_only_target(detect(Target(self._login_dsn(user, password)))), "desk")
+        session = DisplaySession(read_only_target(detect(Target(self._login_dsn(user, password)))), "desk")
         try:
             schema.require_schema(session.connection())
             login = Login(session, identify(session), may_change=may_change)

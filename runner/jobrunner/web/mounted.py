@@ -21,7 +21,7 @@ from starlette.responses import Response
 
 from jobrunner import schema
 from jobrunner.db.connect import Target, detect
-from jobrunner.db.session import Session
+from jobrunner.db.display_times import DisplaySession
 from jobrunner.errors import SchemaError, UsageError
 from jobrunner.logs import event
 from jobrunner.web import actions, guard, messages, pages
@@ -121,7 +121,7 @@ class Mounted:
         if not self._turns.acquire(timeout=max(0.0, visit.arrived_at + BUSY_SECONDS - monotonic())):
             return pages.trouble(visit, 503, "The dashboard is busy with other requests. Try again in a moment.")
         try:
-            with closing(Session(self._target(), "dashboard")) as session:
+            with closing(DisplaySession(self._target(), "dashboard")) as session:
                 login = Login(session, identify(session), may_change=may_change, user=user, readings=self._readings)
                 return self._with_message(visit, login, user)
         except SchemaError as error:
@@ -136,7 +136,7 @@ class Mounted:
         dsn = self._dsn()
         if self._is_pooled is None:
             target = detect(Target(dsn))
-            with closing(Session(target, "dashboard")) as session:
+            with closing(DisplaySession(target, "dashboard")) as session:
                 schema.require_schema(session.connection())
             self._is_pooled = target.pooler
         return read_only_target(Target(dsn, self._is_pooled))
