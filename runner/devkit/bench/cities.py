@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from itertools import cycle, islice
 from typing import Final
 from uuid import UUID
@@ -16,17 +16,22 @@ from devkit.demo.load import SEARCHABLE
 TYPE: Final = "city"
 
 
-def register(conn: Connection) -> tuple[UUID, UUID]:
-    """Create a tenant, and the type with its attributes. Return their IDs."""
+def register(
+    conn: Connection,
+    type_key: str = TYPE,
+    data_types: Mapping[str, str] = TYPES[TYPE],
+    searchable: Collection[str] = SEARCHABLE[TYPE],
+) -> tuple[UUID, UUID]:
+    """Create a tenant, and a type with its attributes: by default, that of the cities. Return their IDs."""
     [(tenant,)] = conn.execute("insert into mdm.aa_tenant (id) values (gen_random_uuid()) returning id").fetchall()
     [(type_id,)] = conn.execute(
-        "insert into mdm.ddm_entity_type (type_key) values (%s) returning id", (TYPE,)
+        "insert into mdm.ddm_entity_type (type_key) values (%s) returning id", (type_key,)
     ).fetchall()
     with conn.cursor() as cursor:
         cursor.executemany(
             """insert into mdm.ddm_entity_type_attribute (entity_type_id, attribute_key, data_type, searchable)
                values (%s, %s, %s, %s)""",
-            [(type_id, key, data_type, key in SEARCHABLE[TYPE]) for key, data_type in TYPES[TYPE].items()],
+            [(type_id, key, data_type, key in searchable) for key, data_type in data_types.items()],
         )
     return tenant, type_id
 

@@ -51,7 +51,7 @@ class Cost:
     wal_bytes: int = 0  # of the whole server
     table_bytes: int = 0
     total_bytes: int = 0  # with the indexes
-    checksum: int = 0  # of the vectors
+    checksum: int = 0  # of what two ways of doing the work must agree on
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,19 +74,19 @@ def run_jobs(bench: Bench, rows: int, *, random_ids: bool) -> EntityJobs:
             "insert into mdm.aa_import (tenant_id, entity_type_id, status) values (%s, %s, 'uploading') returning id",
             scope,
         ).fetchall()
-        with _measuring(conn) as imported:
+        with measuring(conn) as imported:
             imported.cpu_seconds = _stage(conn, "mdm.aa_import_row", import_id, rows)
             conn.execute("update mdm.aa_import set status = 'pending'")
             with bench.runner(dsn, kinds="bulk_import") as runner:
                 import_pace = follow(conn, runner, lambda: number_of(conn, IMPORTED), rows)
             imported.cpu_seconds += import_pace.cpu_seconds
 
-        with _measuring(conn) as no_change:
+        with measuring(conn) as no_change:
             no_change.cpu_seconds = _reindex(bench, dsn, conn, scope, rows).cpu_seconds
         with _reader_and_writer(dsn, scope, rows) as waits_before:
             Event().wait(1 if bench.quick else 5)
         conn.execute(MAKE_SEARCHABLE)
-        with _measuring(conn) as reindexed, _reader_and_writer(dsn, scope, rows) as waits_meanwhile:
+        with measuring(conn) as reindexed, _reader_and_writer(dsn, scope, rows) as waits_meanwhile:
             reindex_pace = _reindex(bench, dsn, conn, scope, rows)
             reindexed.cpu_seconds = reindex_pace.cpu_seconds
         return EntityJobs(import_pace, imported, no_change, reindex_pace, reindexed, waits_before, waits_meanwhile)
@@ -116,10 +116,10 @@ def run_plain_sql(bench: Bench, rows: int, *, random_ids: bool) -> tuple[Cost, C
     with _database(bench, random_ids) as (_, conn, scope):
         conn.execute("drop trigger ddm_entity_search_vector on mdm.ddm_entity")
         conn.execute(CREATE_STAGED)
-        with _measuring(conn) as upserted:
+        with measuring(conn) as upserted:
             upserted.cpu_seconds = _stage(conn, "staged", None, rows) + _write_vectors(conn, UPSERT, scope)
         conn.execute(MAKE_SEARCHABLE)
-        with _measuring(conn) as updated:
+        with measuring(conn) as updated:
             updated.cpu_seconds = _write_vectors(conn, UPDATE)
         return upserted, updated
 
@@ -133,7 +133,7 @@ def _database(bench: Bench, random_ids: bool) -> Iterator[tuple[str, Connection,
 
 
 @contextmanager
-def _measuring(conn: Connection) -> Iterator[Cost]:
+def measuring(conn: Connection) -> Iterator[Cost]:
     """Start from a checkpoint, and fill in the block's cost, except for its CPU."""
     settle(conn)
     cost = Cost()
@@ -149,19 +149,19 @@ def _write_vectors(conn: Connection, statement: LiteralString, scope: Scope | No
     """Run a statement with the vector of the searchable attributes spelled out, and return the server's CPU seconds."""
     keys = conn.execute("select attribute_key from mdm.ddm_entity_type_attribute where searchable")
     pairs = sql.SQL(", ").join(sql.SQL("{0}, attributes -> {0}").format(key) for (key,) in keys)
-    began = _cpu_seconds(conn)
+    began = cpu_seconds(conn)
     conn.execute(sql.SQL(statement).format(sql.SQL(VECTOR).format(pairs)), scope)
-    return _cpu_seconds(conn) - began
+    return cpu_seconds(conn) - began
 
 
 def _stage(conn: Connection, table: LiteralString, import_id: UUID | None, rows: int) -> float:
     """Copy the cities to a table, and return the server's CPU seconds."""
-    began = _cpu_seconds(conn)
+    began = cpu_seconds(conn)
     statement = f"copy {table} (import_id, row_no, entity_key, attributes) from stdin"
     with conn.cursor() as cursor, cursor.copy(statement) as copy:
         for number, attributes in numbered_cities(rows):
             copy.write_row((import_id, number, str(number), attributes))
-    return _cpu_seconds(conn) - began
+    return cpu_seconds(conn) - began
 
 
 @contextmanager
@@ -188,5 +188,6 @@ def _reader_and_writer(dsn: str, scope: Scope, rows: int) -> Iterator[dict[str, 
             thread.join()
 
 
-def _cpu_seconds(conn: Connection) -> float:
+def cpu_seconds(conn: Connection) -> float:
+    """Return the CPU that a connection's backend has used so far."""
     return precise_seconds(conn.info.backend_pid)

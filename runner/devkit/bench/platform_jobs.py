@@ -8,13 +8,15 @@ from typing import Final
 from endpoint import endpoint
 from entity_costs import Cost, EntityJobs, run_jobs, run_plain_sql, run_reindexes
 from kit import Bench, durable_server
+from nightly_files import nightly
 from paces import Pace, connect, follow
 from tables import Connection, number_of, settle
 
-PARTS: Final = ("ordered-ids", "random-ids", "folded", "webhooks")
+PARTS: Final = ("ordered-ids", "random-ids", "folded", "nightly", "webhooks")
 MIN_ROWS: Final = 20_000  # a tenth of it must still take several chunks
 MAX_ROWS_WITH_RANDOM_IDS: Final = 100_000
 MAX_ROWS_WITH_FOLDED_VECTORS: Final = 100_000
+MAX_NIGHTLY_ROWS: Final = 100_000
 SECRET: Final = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3"
 EVENTS_A_COMMIT: Final = 10
 ALLOW_LOOPBACK: Final = {"JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.1"}
@@ -36,6 +38,8 @@ def platform(bench: Bench) -> None:
         _compare_with_plain_sql(bench, min(rows, MAX_ROWS_WITH_RANDOM_IDS), random_ids=True)
     if "folded" in parts:
         _compare_vectors(bench, min(rows, MAX_ROWS_WITH_FOLDED_VECTORS))
+    if "nightly" in parts:
+        nightly(bench, min(rows, MAX_NIGHTLY_ROWS) // (10 if bench.quick else 1))
     if "webhooks" in parts:
         events = rows // 500 * 100  # a tenth of them must fill whole commits too
         if bench.options.against:

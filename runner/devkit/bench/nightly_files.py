@@ -1,0 +1,148 @@
+"""The workload nightly: a wide file is imported again with few changes, beside COPY and one upsert."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import random
+from collections.abc import Callable, Iterator
+from datetime import date, datetime, timedelta
+from functools import partial
+from typing import Any, Final
+
+from cities import register
+from entity_costs import Cost, Scope, cpu_seconds, measuring
+from kit import Bench
+from paces import connect, follow
+from tables import Connection, number_of
+
+from jobrunner.kinds.bulk_import import import_file
+
+TYPE: Final = "article"
+KEY: Final = "number"
+COLUMNS: Final = {
+    **dict.fromkeys([KEY, "name", "description", "maker", "maker_number", "barcode", "category"], "text"),
+    **dict.fromkeys(["colour", "material", "unit", "origin", "tariff_number"], "text"),
+    **dict.fromkeys(["cost", "price", "tax_rate", "weight"], "decimal"),
+    **dict.fromkeys(["length", "width", "stock", "pack_size"], "integer"),
+    **dict.fromkeys(["is_active", "is_hazardous"], "boolean"),
+    **dict.fromkeys(["valid_from", "valid_until"], "date"),
+    "edited_at": "timestamp",
+}
+SEARCHABLE: Final = ("name", "maker", "maker_number", "barcode", "category")
+PARTS: Final = ("screw", "nut", "washer", "anchor", "clamp", "bracket", "valve", "hinge", "spring", "bearing")
+TRAITS: Final = ("galvanised", "stainless", "hardened", "painted", "insulated", "reinforced", "flexible", "polished")
+USES: Final = ("for indoors and outdoors", "resists oil and acids", "fits without tools", "comes in a box", "reusable")
+CHANGED_EVERY: Final = 50  # rows
+UPSERT: Final = """
+    insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes)
+    select %(tenant)s, %(type)s, s.entity_key, s.attributes
+    from staged s
+    left join mdm.ddm_entity e
+      on e.tenant_id = %(tenant)s and e.entity_type_id = %(type)s and e.entity_key = s.entity_key
+    where e.attributes is distinct from s.attributes
+    on conflict (tenant_id, entity_type_id, entity_key) do update
+    set attributes = excluded.attributes, updated_at = clock_timestamp()
+"""
+IS_DONE: Final = "select count(*) from mdm.aa_import where status = 'done'"
+# Like jsonb's equality, its hash takes 12.0 for the 12 that an import stores.
+CHECKSUM: Final = "select sum(jsonb_hash(attributes) # hashtext(concat(entity_key, search_vector))) from mdm.ddm_entity"
+
+Articles = Iterator[dict[str, Any]]
+Load = Callable[[str, Connection, Scope, Articles], float]  # returns the database's CPU seconds
+
+
+def nightly(bench: Bench, rows: int) -> None:
+    """Take turns with plain SQL, and report the medians of the second night."""
+    loads: dict[str, Load] = {"import": partial(_import, bench), "upsert": _upsert}
+    costs = bench.alternate({name: partial(_second_night, bench, rows, load) for name, load in loads.items()})
+    if len({cost.checksum for runs in costs.values() for cost in runs}) > 1:
+        raise SystemExit("bench: the import and plain SQL have stored different entities")
+    measure = f"{rows:,} articles again, {1 / CHANGED_EVERY:.0%} changed"
+    limit = "COPY and one upsert"
+    cpu = {name: [cost.cpu_seconds for cost in runs] for name, runs in costs.items()}
+    wal = {name: [cost.wal_bytes / rows / 1000 for cost in runs] for name, runs in costs.items()}
+    bench.report("platform", f"{measure}: database CPU", cpu["import"], "s", cpu["upsert"], limit)
+    bench.report("platform", f"{measure}: WAL", wal["import"], "kB/row", wal["upsert"], limit)
+
+
+def _second_night(bench: Bench, rows: int, load: Load) -> Cost:
+    """Store the first night's articles with plain SQL, and measure the load of the second night's."""
+    with bench.database() as dsn, connect(dsn) as conn:
+        scope = register(conn, TYPE, COLUMNS, SEARCHABLE)
+        _upsert(dsn, conn, scope, _articles(rows, has_changes=False))
+        [(first_night,)] = conn.execute("select clock_timestamp()").fetchall()
+        with measuring(conn) as cost:
+            cost.cpu_seconds = load(dsn, conn, scope, _articles(rows, has_changes=True))
+        cost.checksum = number_of(conn, CHECKSUM)
+        written = conn.execute("select from mdm.ddm_entity where updated_at > %s", (first_night,)).rowcount
+    if written != rows // CHANGED_EVERY:
+        raise SystemExit(f"bench: {written} entities were written, but {rows // CHANGED_EVERY} have changed")
+    return cost
+
+
+def _import(bench: Bench, dsn: str, conn: Connection, scope: Scope, articles: Articles) -> float:
+    text = io.StringIO()
+    writer = csv.DictWriter(text, list(COLUMNS))
+    writer.writeheader()
+    writer.writerows(articles)
+    began = cpu_seconds(conn)
+    import_file(conn, io.BytesIO(text.getvalue().encode()), tenant=scope[0], entity_type=TYPE, key=KEY)
+    staging_seconds = cpu_seconds(conn) - began
+    with bench.runner(dsn, kinds="bulk_import") as runner:
+        pace = follow(conn, runner, lambda: number_of(conn, IS_DONE), 1)
+    return staging_seconds + pace.cpu_seconds
+
+
+def _upsert(_dsn: str, conn: Connection, scope: Scope, articles: Articles) -> float:
+    """Copy finished JSON to a temporary table, and write the rows that differ."""
+    began = cpu_seconds(conn)
+    with conn.transaction(), conn.cursor() as cursor:
+        cursor.execute("create temporary table staged (entity_key text, attributes jsonb) on commit drop")
+        with cursor.copy("copy staged from stdin") as copy:
+            for article in articles:
+                copy.write_row((article[KEY], json.dumps(article)))
+        cursor.execute("set local jit = off")
+        cursor.execute(UPSERT, {"tenant": scope[0], "type": scope[1]})
+    return cpu_seconds(conn) - began
+
+
+def _articles(count: int, *, has_changes: bool) -> Articles:
+    """Generate the same articles in each call, with some blank values. A change is a new price."""
+    rng = random.Random(1)
+
+    def mostly(value: object) -> object:
+        return value if rng.random() < 0.8 else None
+
+    for number in range(1, count + 1):
+        part = rng.choice(PARTS)
+        cost = round(rng.uniform(0.1, 500), 2)
+        since = date(2015, 1, 1) + timedelta(rng.randrange(4000))
+        yield {
+            KEY: f"ART-{100_000 + number}",
+            "name": f"{rng.choice(TRAITS)} {part} M{rng.randrange(3, 24)}x{5 * rng.randrange(2, 40)}",
+            "description": mostly(f"A {part}: {', '.join(rng.sample(USES, rng.randrange(2, 6)))}."),
+            "maker": f"Maker {rng.randrange(160)} Ltd",
+            "maker_number": f"{rng.choice('ABKMRST')}{rng.randrange(10, 99)}-{rng.randrange(10_000, 99_999)}",
+            "barcode": mostly(f"40{rng.randrange(10**11):011}"),
+            "category": f"Hardware / {part.title()}s",
+            "colour": mostly(rng.choice(["green", "white", "black", "silver"])),
+            "material": mostly(rng.choice(["steel", "brass", "PVC"])),
+            "unit": rng.choice(["piece", "m", "pack"]),
+            "origin": rng.choice(["DE", "CN", "PL", "IT"]),
+            "tariff_number": mostly(str(73_180_000 + rng.randrange(300))),
+            "cost": cost,
+            "price": round(cost * 1.45 + (has_changes and number % CHANGED_EVERY == 0), 2),
+            "tax_rate": rng.choice([5.5, 19, 21]),
+            "weight": mostly(round(rng.uniform(0.01, 20), 2)),
+            "length": mostly(rng.randrange(5, 2000)),
+            "width": mostly(rng.randrange(5, 500)),
+            "stock": rng.randrange(5000),
+            "pack_size": rng.choice([1, 10, 50, 100]),
+            "is_active": rng.random() < 0.9,
+            "is_hazardous": rng.random() < 0.03,
+            "valid_from": since.isoformat(),
+            "valid_until": mostly((since + timedelta(3000)).isoformat()),
+            "edited_at": (datetime(2024, 1, 1) + timedelta(minutes=rng.randrange(10**6))).isoformat(),
+        }
