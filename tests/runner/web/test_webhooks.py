@@ -4,11 +4,12 @@ import json
 from uuid import uuid4
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from browser import ADMIN, MONITOR, Browser
 from factories.dashboard import bind
 from factories.jobs import audit, call, claim_one, make_kind, make_tenant, value
-from factories.outbox import make_delivered, make_endpoint, make_events, states, store, take
+from factories.outbox import ODD_TIMES, make_delivered, make_endpoint, make_events, states, store, take
 from incli import run
 
 
@@ -173,6 +174,25 @@ def test_command_lists_the_deliveries_of_an_endpoint_that_is_paused_for_ever(gua
     conn.execute("update mdm.aa_webhook_endpoint set paused_until = 'infinity'")
     _, out, _ = run(guarded.dsn(), "webhooks", "deliveries", endpoint, "--json")
     assert [each["next_attempt_at"] for each in json.loads(out)] == [None] * 3
+
+
+def test_no_time_breaks_a_command_or_page(dashboard, guarded, conn, endpoint):
+    conn.execute("update mdm.aa_webhook_delivery set status = 'pending', completed_at = null where event_id = %s",
+                 [value(conn, "select min(id) from mdm.aa_outbox_event")])  # fmt: skip
+    admin = Browser(dashboard).log_in(ADMIN)
+    for time in ODD_TIMES:
+        conn.execute("update mdm.aa_webhook_endpoint set paused_until = %(at)s, created_at = %(at)s", {"at": time})
+        conn.execute("update mdm.aa_outbox_event set created_at = %s", [time])
+        conn.execute("update mdm.aa_webhook_delivery set available_at = %s", [time])
+        conn.execute("update mdm.aa_webhook_delivery set completed_at = %s where status = 'dlq'", [time])
+        assert admin.get("/").status_code == 200
+        assert admin.get("/webhooks").text.count("&lt;b&gt;down") == 3
+        assert admin.get(f"/webhooks/{endpoint}").text.count("/act/resend-delivery") == 2
+        for zone in ("Pacific/Kiritimati", "Pacific/Pago_Pago"):
+            dsn = make_conninfo(guarded.dsn(), options=f"-c timezone={zone}")
+            for command, count in ((["list"], 1), (["dead"], 2), (["deliveries", endpoint], 3)):
+                assert len(json.loads(run(dsn, "webhooks", *command, "--json")[1])) == count
+                assert len(run(dsn, "webhooks", *command)[1].splitlines()) == 1 + count
 
 
 @pytest.mark.parametrize("is_gone", [False, True], ids=["by an operator", "by a 410"])
