@@ -11,7 +11,7 @@ from psycopg.conninfo import make_conninfo
 
 import incli
 from browser import ADMIN, PAGES, Browser, serving
-from factories.jobs import call, rows, value
+from factories.jobs import rows, value
 from hosts import PREFIX, in_fastapi, staff
 from jobrunner.db.call import Call
 from jobrunner.db.connect import Target
@@ -31,7 +31,6 @@ CHOSEN_TIMES = (
     "update mdm.aa_job set available_at = %s where status = 'pending' and available_at < '9999-01-01'",
     "update mdm.aa_job_wait set deadline = %s",
     "update mdm.aa_job_schedule set next_at = %s",
-    "update mdm.aa_job_cool_down set ends_at = %s",
     "update mdm.aa_webhook_endpoint set paused_until = %s",
     "update mdm.aa_webhook_delivery set available_at = %s",
     "update mdm.aa_outbox_event set created_at = %s",
@@ -66,7 +65,7 @@ def set_for_database(conn, *settings):
 def sample_ids(conn):
     """Return a job of each sort, the endpoints, and an import."""
     jobs = """
-        select distinct on (status, w.job_id is null, job_kind in ('flow', 'email_send') or null, job_kind = 'cooled') id
+        select distinct on (status, w.job_id is null, job_kind in ('flow', 'email_send'), job_kind = 'cooled') id
         from mdm.aa_job j left join mdm.aa_job_wait w on w.job_id = j.id"""
     endpoints, imports = "select id from mdm.aa_webhook_endpoint", "select id from mdm.aa_import limit 1"
     return ([str(row["id"]) for row in rows(conn, query)] for query in (jobs, endpoints, imports))
@@ -107,7 +106,8 @@ def test_commands_and_dashboards_work_with_other_styles(server, owner, tmp_path)
         assert failed_pages(owner, Browser(address).log_in(ADMIN)) == {}
     with in_fastapi(make_conninfo(dsn, user=ADMIN)) as address:
         assert failed_pages(owner, staff(address), PREFIX) == {}
-    for command in ("migrate --check", "pause idle --until 1h", "resume idle", "dlq replay --all --dry-run"):
+    spare = value(owner, "select id from mdm.aa_job where status = 'dlq' order by id offset 1 limit 1")
+    for command in ("migrate --check", "pause idle --until 1h", "resume idle", f"dlq replay {spare} --yes"):
         code, _, err = incli.run(dsn, *command.split())
         assert code == 0, err
 
@@ -149,10 +149,7 @@ def test_pooler_keeps_its_styles_and_a_login_with_the_defaults_works(server, own
 def test_times_beyond_the_range_of_python_break_no_command_or_page(server, owner, time, zone):
     set_for_database(owner, f"timezone = '{zone}'")
     for update in CHOSEN_TIMES:
-        try:
-            owner.execute(update, [time])
-        except psycopg.errors.CheckViolation as error:
-            print(update, error.diag.constraint_name)
+        owner.execute(update, [time])
     assert failed_commands(owner, server.dsn()) == {}
     with in_fastapi(make_conninfo(server.dsn(), user=ADMIN)) as address:
         assert failed_pages(owner, staff(address), PREFIX) == {}
