@@ -45,11 +45,9 @@ OWN_COLUMNS: Final = (LINE_COLUMN, ERROR_COLUMN, OPTIONS_COLUMN, TYPED_COLUMN, S
 OPTION_TYPES: Final = {"merge": bool, "exact_keys": bool, "formats": dict, "ignore": list}
 CELLS_KEY: Final = "import_cells"
 OMITTED_KEY: Final = "import_omitted"
-# A sheet cannot show that a row is short, or has an empty cell too many. This surplus cell keeps the row rejected.
+# A sheet cannot show that a row is short, or has an empty cell too many. This last cell keeps the row rejected.
 WRONG_WIDTH: Final = "check the columns of this row, then clear this cell"
-SURPLUS_CELLS: Final = (
-    "the row goes on after the last column: put each value in its column, and clear the cells after it"
-)
+STILL_WRONG_WIDTH: Final = "the row has the wrong width: put each value in its column, and clear the cells after them"
 
 # A spreadsheet that expects another delimiter also starts a cell after a semicolon, tab or line break.
 CELL_START: Final = r"(^|[;\t\r\n])"
@@ -152,7 +150,7 @@ def _in_sheet(cells: list[Any], staged: Any, layout: FileLayout) -> list[Any]:
         cells = [_Typed(json.dumps(one, ensure_ascii=False)) if _has_return(one) else one for one in cells]
     is_complete = len(cells) == width or (isinstance(staged, dict) and OMITTED_KEY in staged)
     padded = cells + [""] * (width - len(cells))
-    return padded if is_complete or any(cells[width:]) else [*padded[:width], WRONG_WIDTH]
+    return padded if is_complete or WRONG_WIDTH in cells else [*padded, WRONG_WIDTH]
 
 
 def _has_return(cell: Any) -> bool:
@@ -250,7 +248,7 @@ def restored(table: Table) -> Table:
             cells = data(written)
             problem = written.problem if isinstance(written, Malformed) else None
             if is_sheet:
-                problem = SURPLUS_CELLS if any(cells[len(header) :]) else problem
+                problem = STILL_WRONG_WIDTH if WRONG_WIDTH in cells or any(cells[len(header) :]) else problem
                 cells = cells if problem else (cells + [""] * len(header))[: len(header)]
             typed = own_value((line, written), TYPED_COLUMN) or []
             if not isinstance(typed, list):

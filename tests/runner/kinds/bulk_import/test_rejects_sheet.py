@@ -17,7 +17,7 @@ from factories.cities import nothing_is_stored, register_cities, workbook
 from factories.jobs import claim, make_tenant, value
 from factories.uploads import add_attribute, claimed_import, entities, run_chunks, upload
 from handlers.context import run
-from jobrunner.kinds.bulk_import import db, import_file, rejects_sheet
+from jobrunner.kinds.bulk_import import ReadOptions, db, import_file, rejects_sheet
 from jobrunner.kinds.bulk_import.export import export_rejects
 from jobrunner.kinds.bulk_import.handler import bulk_import
 from jobrunner.kinds.bulk_import.rejects import WRONG_WIDTH
@@ -112,6 +112,12 @@ def test_sheet_shows_texts_as_they_are_and_has_no_formula(conn, tenant, tmp_path
     assert sheet.column_dimensions["B"].width > len(sheet["B2"].value)
 
 
+def test_rows_are_as_high_as_their_error_and_their_lines(conn, tenant, tmp_path):
+    text = b'code,name,capital\na,A,?\nb,Oslo\nc,"1\n2\n3",?\nd,"' + b"x\n" * 50 + b'",?\n'
+    sheet = sheet_of(rejects_of(conn, load(conn, tenant, text), tmp_path))
+    assert [sheet.row_dimensions[row].height for row in range(2, 6)] == [None, 30, 45, 150]
+
+
 def test_corrections_are_read_like_the_source(conn, tenant, tmp_path):
     text = b"code;name;area_km2;founded\np;P;0,5;31.01.2026\na;A;x;y\nb;B;z;\n"
     rejects = rejects_of(conn, load(conn, tenant, text), tmp_path)
@@ -144,6 +150,15 @@ def test_row_of_the_wrong_width_is_imported_once_its_mark_is_cleared(conn, tenan
     rejects = rejects_of(conn, load(conn, tenant, b"code,name,capital\nok,A,\nb,Oslo\n"), tmp_path)
     load(conn, tenant, retyped(rejects, {WRONG_WIDTH: None}))
     assert entities(conn, tenant)["b"]["name"] == "Oslo"
+
+
+def test_column_of_remarks_does_not_hide_a_wrong_width(conn, tenant, tmp_path):
+    text = b"code,name,capital\nok,A,\nb,Oslo\nc,Berg,yes,x\nok2,A,\nok3,A,\n"
+    sheet = sheet_of(rejects_of(conn, load(conn, tenant, text), tmp_path))
+    sheet.cell(1, len([cell for cell in sheet[1] if cell.value]) + 1, "Remarks")
+    sheet.parent.save(tmp_path / "remarks.xlsx")
+    load(conn, tenant, (tmp_path / "remarks.xlsx").read_bytes(), options=ReadOptions(ignore=("Remarks",)))
+    assert set(entities(conn, tenant)) == {"ok", "ok2", "ok3"}
 
 
 def test_empty_last_cells_of_a_sheet_are_no_wrong_width(conn, tenant, tmp_path):
