@@ -84,9 +84,12 @@ begin
     if v_text <> '' and (v_quoted <> '{}' or v_has_cut) then
       v_name := coalesce(substring(v_text from c_name), '');
       v_ranges := mdm._secret_ranges(v_text, v_quoted, case when mdm._may_be_cut(v_whole) then v_values end);
-      select string_agg(case when v_ranges @> c.place::int then chr(1) else c.letter end, '' order by c.place)
-      into v_text
-      from string_to_table(mdm._mask_literal_values(v_text, v_quoted), null) with ordinality c (letter, place);
+      v_text := mdm._mask_literal_values(v_text, v_quoted);
+      if not isempty(v_ranges) then
+        select string_agg(case when v_ranges @> c.place::int then chr(1) else c.letter end, '' order by c.place)
+        into v_text
+        from string_to_table(v_text, null) with ordinality c (letter, place);
+      end if;
       v_text := v_name || regexp_replace(substr(v_text, length(v_name) + 1), chr(1) || '+', '[redacted]', 'g');
     end if;
     v_redacted := array_append(v_redacted, v_text);
