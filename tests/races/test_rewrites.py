@@ -54,6 +54,11 @@ def owner(fresh_dsn, connect):
     return conn
 
 
+def steady(lines):
+    """Leave out the server's count of dead rows, which the calls that were rolled back raise at any later moment."""
+    return [line for line in lines if '"item": "dead rows in aa_job"' not in line]
+
+
 def telling_calls(conn, login, calls):
     """Choose calls that show or change more without a binding: one that names a neighbour, and one that does not."""
     for group in (
@@ -81,7 +86,7 @@ def test_no_function_or_view_reaches_a_neighbour_while_the_bindings_are_rewritte
             for each, usual in telling_calls(conn, login, calls):
                 tried.add(name)
                 lines, _ = during_rewrite(migration, table, conn, observe, login, NOW, [each], False)
-                if lines != usual and not (len(lines) == 1 and lines[0].startswith("raised 40001")):
+                if steady(lines) != steady(usual) and not (len(lines) == 1 and lines[0].startswith("raised 40001")):
                     faults[name] = [each, *sorted({*lines} ^ {*usual})[:2]]
     assert faults == {}
     assert {"get_job", "search_jobs", "v_job", "job_overview", "cancel_job", "claim_job", "list_imports"} <= tried
