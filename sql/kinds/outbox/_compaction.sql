@@ -35,7 +35,7 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
-  c_first_time constant timestamptz := '4714-11-24 00:00:00+00 BC';
+  c_first_time constant timestamptz := timestamptz '4714-11-24 00:00:00+00 BC';
   v_kept int := 0;
   v_size int;
   v_ids bigint[];

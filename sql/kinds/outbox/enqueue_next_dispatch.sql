@@ -9,7 +9,7 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 declare
-  c_never constant timestamptz := '9999-01-01 00:00:00+00';
+  c_never constant timestamptz := timestamptz '9999-01-01 00:00:00+00';
   v_due timestamptz;
   v_slot bigint;
   v_tenant_ids uuid[] := mdm.bound_tenants();
