@@ -71,7 +71,7 @@ def telling_calls(conn, login, calls):
         yield from differing[:1]
 
 
-@pytest.mark.parametrize("table", ["aa_principal", pytest.param("aa_principal_tenant", marks=pytest.mark.release)])
+@pytest.mark.parametrize("table", BINDING_TABLES)
 def test_no_function_or_view_reaches_a_neighbour_while_the_bindings_are_rewritten(pg_server, connect, table):
     """Each call either gives its usual result and makes its usual changes, or fails with 40001."""
     faults, tried = {}, set()
@@ -101,6 +101,8 @@ def test_bound_login_is_told_to_try_again_and_then_succeeds(owner, fresh_dsn, co
     for table in BINDING_TABLES:
         with refused("40001", match="try again"):
             during_rewrite(owner, table, bound, call, "get_job", job_id=their_job)
+        with refused("40001", match="try again"):
+            during_rewrite(owner, table, bound, call, "require_isolation")
         assert call(bound, "get_job", job_id=their_job) == []
         assert len(call(bound, "get_job", job_id=our_job)) == 1
         assert len(during_rewrite(owner, table, unbound, call, "get_job", job_id=their_job)) == 1

@@ -318,6 +318,7 @@ TRIGGER_CASES = {("check_webhook_endpoint", "MJ005")}  # kinds/outbox/test_endpo
 TYPE_KEY_CASES = {("import_attributes", "MJ005")}  # kinds/test_shared_type_keys.py
 # execution/test_renew_tokens.py has this.
 ISOLATION_CASES = {("renew_tokens", "MJ005")}
+REWRITE_CASES = {("require_isolation", "40001")}  # races/test_rewrites.py
 
 
 def test_every_promise_has_a_case(conn):
@@ -327,7 +328,7 @@ def test_every_promise_has_a_case(conn):
     promised = {(each["name"], code) for each in rows(conn, query) for code in SQLSTATE.findall(each["comment"] or "")}
     tested = {(function, code) for function, cases in CASES.items() for code in cases}
     tested |= {(function, "55P03") for function in LOCK_CASES} | INDEX_CASES | COPY_CASES | ISOLATION_CASES
-    tested |= VECTOR_CASES | TRIGGER_CASES | TYPE_KEY_CASES
+    tested |= VECTOR_CASES | TRIGGER_CASES | TYPE_KEY_CASES | REWRITE_CASES
     assert sorted(promised - NOT_PROMISED - tested) == []
 
 
