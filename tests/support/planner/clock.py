@@ -159,7 +159,6 @@ NOT_BY_THE_CLOCK = {
         "aa_job_shared_limit",
         "aa_tenant",
     },
-    "a restore over an installation": {"aa_job_origin"},
     "a runner that starts, reconnects or ends": {"aa_job_known_runner"},
     "a fault": {"aa_job_housekeeping_error", "aa_job_refused_reaction", "aa_job_violation"},
     "a retention that is off by default": {"aa_audit_log"},
