@@ -95,6 +95,9 @@ def _runner_errors(history: History, has_outage: bool) -> Iterator[str]:
     explained = USUAL_EVENTS | OUTAGE_EVENTS if has_outage else USUAL_EVENTS
     if history.had("terminate") or "max_jobs" in history.plan["features"]:
         explained = explained | STOP_EVENTS
+    last_words = ["jobrunner: cannot connect"] if has_outage else []
+    if history.had("terminate") and history.had("poison"):  # a stopping supervisor reports the crash as it exits
+        last_words.append("jobrunner: a runner process exited with code 9")
     texts = history.cluster.runner_log().splitlines()
     lines = {text: json.loads(text) for text in texts if text.startswith("{")}
     timed_out = {(line["job_id"], line["attempt"]) for line in lines.values() if line["event"] == "handler_timeout"}
@@ -106,7 +109,7 @@ def _runner_errors(history: History, has_outage: bool) -> Iterator[str]:
                 continue
             if line["level"] in ("warning", "error") and line["event"] not in explained:
                 yield f"a runner logged {line['event']} {line.get('error') or line.get('message') or ''!s:.200}"
-        elif not (has_outage and text.startswith("jobrunner: cannot connect")):
+        elif not text.startswith(tuple(last_words)):
             yield f"a runner printed {text:.200}"
 
 
