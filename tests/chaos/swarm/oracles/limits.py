@@ -124,6 +124,8 @@ def _claims_in_cool_down(history: History, raised: LogLine) -> list[Version]:
     since, until = raised.at - LAG_SECONDS, raised.at + COOL_DOWN_SECONDS
     if end is None or end.status != "pending" or not end.last_error.startswith("released: planned"):
         return []  # the attempt ended otherwise, so no cool-down began
+    if "[stale-claim recovered]" in end.last_error:
+        return []  # its process died first, and the reason is that of an earlier release
     if history.had_between(since, until, "end_cool_down", "change_kind", "purge"):
         return []
     if raised.error == "rate_limited":
