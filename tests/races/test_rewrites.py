@@ -10,6 +10,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.types.json import Jsonb
 
 from factories.jobs import call, claim_one, enqueue, make_kind, make_tenant, refused, rows, status, value
+from installed import bind_to_tenant
 from runnerkit import drain, eventually
 from servers.cluster import database
 from sessions import background, is_blocked, result
@@ -39,12 +40,6 @@ def during_rewrite(migration, table, waiting, function, *arguments, **options):
         running = background(function, waiting, *arguments, **options)
         eventually(lambda: running.done() or is_blocked(migration, pid), every=0.002)
     return result(running)
-
-
-def bind(conn, login, tenant_id):
-    conn.execute("insert into mdm.aa_principal (name, role_name) values (%s, %s)", [login, login])
-    query = "insert into mdm.aa_principal_tenant select id, %s from mdm.aa_principal where name = %s"
-    conn.execute(query, [tenant_id, login])
 
 
 @pytest.fixture
@@ -95,7 +90,7 @@ def test_no_function_or_view_reaches_a_neighbour_while_the_bindings_are_rewritte
 @pytest.mark.quick
 def test_bound_login_is_told_to_try_again_and_then_succeeds(owner, fresh_dsn, connect):
     ours, theirs = make_tenant(owner), make_tenant(owner)
-    bind(owner, "test_mdm_producer", ours)
+    bind_to_tenant(owner, "test_mdm_producer", ours)
     our_job, their_job = enqueue(owner, tenant_id=ours), enqueue(owner, tenant_id=theirs)
     bound, unbound = connect("mdm_producer", fresh_dsn), connect("mdm_admin", fresh_dsn)
     for table in BINDING_TABLES:
@@ -109,7 +104,7 @@ def test_bound_login_is_told_to_try_again_and_then_succeeds(owner, fresh_dsn, co
 
 
 def test_no_lasting_state_of_the_principals_gives_that_error(owner, fresh_dsn, connect):
-    bind(owner, "test_mdm_producer", make_tenant(owner))
+    bind_to_tenant(owner, "test_mdm_producer", make_tenant(owner))
     login = connect("mdm_producer", fresh_dsn)
     for change in (
         "select",
@@ -142,7 +137,7 @@ def test_rewrite_of_the_jobs_leaves_a_lease_valid(owner, fresh_dsn, connect):
 @pytest.mark.parametrize("table", ["aa_job", *BINDING_TABLES])
 def test_bound_runner_loses_no_attempt_to_rewrites(owner, fresh_dsn, table):
     ours, theirs = make_tenant(owner), make_tenant(owner)
-    bind(owner, "test_mdm_worker", ours)
+    bind_to_tenant(owner, "test_mdm_worker", ours)
     make_kind(owner, "steps", max_attempts=1)
     foreign = enqueue(owner, "steps", tenant_id=theirs)
     for _ in range(10):

@@ -121,6 +121,12 @@ def blocks(path: Path) -> list[Block]:
     return found
 
 
+def sql_blocks(page: str, heading: str) -> list[str]:
+    """The SQL examples between a page's heading and its next one."""
+    section = (ROOT / page).read_text(encoding="utf-8").split(f"# {heading}\n")[1].split("\n#")[0]
+    return re.findall(r"```sql\n(.*?)```", section, re.DOTALL)
+
+
 def commands(block: Block) -> Iterator[Command]:
     """Split a console block into its commands, each with the lines of output below it."""
     tool, text, line = "", "", 0
