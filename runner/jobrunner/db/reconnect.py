@@ -113,10 +113,14 @@ class OutageTracker:
         return is_due
 
     def logged_in(self) -> None:
-        """Note that a new connection was accepted."""
-        self.login_refused = False
-        self._lacks_dsn = False
-        self.answered()
+        """End an outage that a refused login or a missing DSN has caused.
+
+        Any other outage stays open, because a read-only server accepts logins too.
+        """
+        if self.cannot_log_in:
+            self.login_refused = False
+            self._lacks_dsn = False
+            self.answered()
 
     def answered(self) -> None:
         """Note that a call succeeded again."""
