@@ -40,7 +40,8 @@ begin
       join unnest(p_job_ids, p_lease_nos) as g (id, lease_no) on g.id = l.id and g.lease_no = l.lease_no
       where l.status = 'running'));
   exception
-    when lock_not_available or transaction_rollback or insufficient_resources or operator_intervention then
+    when lock_not_available or transaction_rollback or insufficient_resources or operator_intervention
+      or read_only_sql_transaction then
       raise;
     when others then
       -- A trigger or constraint has rejected the update of a row. Extend the jobs one by one, so that only the rejected

@@ -8,7 +8,21 @@ from typing import Any
 
 import pytest
 
-from factories.jobs import Connection, age, call, fail, finish, job, make_job, recover, release, snapshot, status, value
+from factories.jobs import (
+    Connection,
+    age,
+    call,
+    fail,
+    finish,
+    job,
+    make_job,
+    recover,
+    refused,
+    release,
+    snapshot,
+    status,
+    value,
+)
 
 
 def extend(conn: Connection, *claimed: dict[str, Any]) -> list[bool]:
@@ -55,6 +69,14 @@ def test_row_that_refuses_its_heartbeat_takes_it_from_no_other(
     assert extend(conn, *made) == [True] * 3, "it is still the worker's"
     assert [job(conn, each["id"])["heartbeat_at"] is not None for each in made] == [True, False, True]
     assert [text.split(":")[0] for text in warnings] == [f"job {made[1]['id']} gets no heartbeat"]
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_read_only_server_refuses_the_call_and_blames_no_job(conn, count):
+    made = [make_job(conn, "running") for _ in range(count)]
+    conn.execute("set default_transaction_read_only = on")
+    with refused("25006"):
+        extend(conn, *made)
 
 
 @pytest.mark.parametrize("end", [fail, release])
