@@ -1,15 +1,12 @@
 """The default settings of the built-in kinds keep tenants apart."""
 
-import re
-from pathlib import Path
-
 import pytest
 
+from docpages import sql_blocks
 from factories.jobs import claim, claim_one, enqueue, make_kind, make_tenant, rows
 from factories.outbox import make_endpoint, make_event, make_events, take
 
 URGENT = ["email_send", "outbox_dispatch", "virus_scan"]
-GUIDE = Path(__file__).parents[3] / "docs/reference/older-upgrades.md"
 
 
 @pytest.mark.parametrize("backlog", [*URGENT, "bulk_import", "reindex"])
@@ -37,7 +34,6 @@ def test_guide_gives_an_upgraded_installation_the_settings_of_a_new_one(conn, co
     old = rows(conn, settings)
     conn.execute("call mdm._seed_kinds()")
     assert rows(conn, settings) == old
-    section = GUIDE.read_text().split("### Adopt the new settings")[1].split("\n## ")[0]
-    [statements] = re.findall(r"```sql\n(.*?)```", section, re.DOTALL)
+    [statements] = sql_blocks("docs/reference/older-upgrades.md", "Adopt the new settings of the built-in kinds")
     connect(role="mdm_admin").execute(statements.encode())
     assert rows(conn, settings) == new
