@@ -59,12 +59,14 @@ begin
     (select array[k.job_kind, k.shared_limit] from mdm.aa_job_kind k where k.job_kind = p_name),
     (select array[s.name] from mdm.aa_job_shared_limit s where s.name = p_name));
   if v_names is null then
-    perform mdm._raise('MJ003', format('unknown job kind or shared limit %s', coalesce(quote_literal(p_name), 'NULL')),
-      null, 'Check the name in mdm.v_job_cool_down.');
+    raise exception using errcode = 'MJ003',
+      message = format('unknown job kind or shared limit %s', coalesce(quote_literal(p_name), 'NULL')),
+      hint = 'Check the name in mdm.v_job_cool_down.';
   end if;
   if v_bound is not null and (not p_per_tenant or p_tenant_id <> all (v_bound)) then
-    perform mdm._raise('MJ007', format('%s may end only the cool-downs of its own tenants', session_user), null,
-      'Use a login that is not bound to tenants.');
+    raise exception using errcode = 'MJ007',
+      message = format('%s may end only the cool-downs of its own tenants', session_user),
+      hint = 'Use a login that is not bound to tenants.';
   end if;
 
   for v_ended in

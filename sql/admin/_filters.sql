@@ -12,16 +12,16 @@ declare
   v_key text;
 begin
   if jsonb_typeof(p_filter) is distinct from 'object' then
-    perform mdm._raise('MJ005', 'p_filter is not a JSON object', null,
-      mdm._json_hint(p_filter, 'Pass an object such as {"job_kind": "<kind>"}.'));
+    raise exception using errcode = 'MJ005', message = 'p_filter is not a JSON object',
+      hint = mdm._json_hint(p_filter, 'Pass an object such as {"job_kind": "<kind>"}.');
   end if;
   select string_agg(quote_literal(f.key), ', ' order by f.key)
   into v_unknown
   from jsonb_object_keys(p_filter) f (key)
   where f.key <> all (p_keys);
   if v_unknown is not null then
-    perform mdm._raise('MJ005', format('unknown filter key %s', v_unknown), null,
-      format('The keys are %s.', array_to_string(p_keys, ', ')));
+    raise exception using errcode = 'MJ005', message = format('unknown filter key %s', v_unknown),
+      hint = format('The keys are %s.', array_to_string(p_keys, ', '));
   end if;
   if p_filter ? 'tenant' then
     v_filter := p_filter - 'tenant' || jsonb_build_object('tenant_id',
@@ -36,9 +36,8 @@ begin
   return v_filter;
 exception
   when data_exception then
-    perform mdm._raise('MJ005', format('a value of the filter has the wrong type: %s', sqlerrm), null,
-      'tenant_id must be a UUID or null, status a job status, and times ISO 8601 with an offset.');
-    return null;
+    raise exception using errcode = 'MJ005', message = format('a value of the filter has the wrong type: %s', sqlerrm),
+      hint = 'tenant_id must be a UUID or null, status a job status, and times ISO 8601 with an offset.';
 end
 $$;
 
@@ -55,8 +54,9 @@ begin
   if v_filter - '{all,status}'::text[] in ('{}', '{"last_error": ""}')
     and v_filter -> 'all' is distinct from 'true'
   then
-    perform mdm._raise('MJ006', 'the filter is empty', 'It would match every job.',
-      'Pass {"all": true} to select all jobs.');
+    raise exception using errcode = 'MJ006', message = 'the filter is empty',
+      detail = 'It would match every job.',
+      hint = 'Pass {"all": true} to select all jobs.';
   end if;
   return v_filter;
 end

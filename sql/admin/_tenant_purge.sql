@@ -97,8 +97,8 @@ begin
   into v_ids, v_jobs, v_running
   from mdm._lock_tenant_jobs(p_tenant_id, 0) l;
   if v_running > 0 then
-    perform mdm._raise('MJ004', format('tenant %s has running jobs: %s', p_tenant_id, v_running), null,
-      format('Wait for them, or cancel them: jobrunner jobs cancel --tenant %s', p_tenant_id));
+    raise exception using errcode = 'MJ004', message = format('tenant %s has running jobs: %s', p_tenant_id, v_running),
+      hint = format('Wait for them, or cancel them: jobrunner jobs cancel --tenant %s', p_tenant_id);
   end if;
   if v_jobs > 0 then  -- one of them may be the caller
     perform pg_try_advisory_xact_lock_shared(mdm._purge_lock_class(), 0);
@@ -125,8 +125,9 @@ begin
     from mdm.aa_audit_log a
     where a.tenant_id = p_tenant_id and a.object_type = any (c_object_types) and a.payload ?| c_copied)
   then
-    perform mdm._raise('MJ007', 'the audit log holds job data of this tenant, and may not be changed', null,
-      format('Ask its owner to run: grant update (payload) on mdm.aa_audit_log to %I;', current_user));
+    raise exception using errcode = 'MJ007',
+      message = 'the audit log holds job data of this tenant, and may not be changed',
+      hint = format('Ask its owner to run: grant update (payload) on mdm.aa_audit_log to %I;', current_user);
   end if;
 
   -- A survey that is running could write the floors of the tenant's lock keys again. Its lock comes last, because no
@@ -197,7 +198,8 @@ declare
   v_counts jsonb;
 begin
   if p_tenant_id is null or coalesce(btrim(p_reason), '') = '' then
-    perform mdm._raise('MJ005', 'a tenant and a reason are required', null, 'Pass both p_tenant_id and p_reason.');
+    raise exception using errcode = 'MJ005', message = 'a tenant and a reason are required',
+      hint = 'Pass both p_tenant_id and p_reason.';
   end if;
   perform mdm._refuse_other_tenant(p_tenant_id);
 

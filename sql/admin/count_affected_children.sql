@@ -20,7 +20,8 @@ declare
 begin
   perform mdm.require_isolation();
   if (p_action in ('stop', 'discard', 'replay')) is not true then
-    perform mdm._raise('MJ005', format('unknown action %L', p_action), null, 'Use stop, discard or replay.');
+    raise exception using errcode = 'MJ005', message = format('unknown action %L', p_action),
+      hint = 'Use stop, discard or replay.';
   end if;
   return coalesce(cardinality(mdm._array_except(
     case p_action

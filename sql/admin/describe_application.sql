@@ -13,7 +13,8 @@ begin
   perform mdm.require_isolation();
   perform mdm._refuse_bound_login();
   if coalesce(p_name, '') = '' then
-    perform mdm._raise('MJ005', 'p_name is empty', null, 'Pass the name of the application.');
+    raise exception using errcode = 'MJ005', message = 'p_name is empty',
+      hint = 'Pass the name of the application.';
   end if;
   update mdm.aa_job_declaration d
   set applications = array(select p_name where d.job_kind = any (p_kinds)) || array(

@@ -14,8 +14,8 @@ as $$
 begin
   perform mdm.require_isolation();
   if coalesce(p_lock_key, '') = '' then
-    perform mdm._raise('MJ005', 'the lock key is empty or NULL', null,
-      'Pass a lock_key from mdm.v_job_cool_down. To end other cool-downs, use mdm.end_cool_down.');
+    raise exception using errcode = 'MJ005', message = 'the lock key is empty or NULL',
+      hint = 'Pass a lock_key from mdm.v_job_cool_down. To end other cool-downs, use mdm.end_cool_down.';
   end if;
   return mdm._end_cool_downs(p_name, p_tenant_id, null, p_lock_key, p_actor_principal_id);
 end

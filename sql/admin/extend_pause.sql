@@ -16,8 +16,8 @@ begin
   perform mdm.require_isolation();
   perform mdm._refuse_bound_login();
   if p_until is null then
-    perform mdm._raise('MJ005', 'p_until must not be NULL', null,
-      'Pass the end of the pause, or call mdm.pause_kind for a pause without an end.');
+    raise exception using errcode = 'MJ005', message = 'p_until must not be NULL',
+      hint = 'Pass the end of the pause, or call mdm.pause_kind for a pause without an end.';
   end if;
   select k.paused_until
   into v_paused_until

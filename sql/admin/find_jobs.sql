@@ -19,8 +19,9 @@ begin
     when 'dlq' then
       return query select j.id from mdm.aa_job j where j.status in ('dlq', 'failed') and j.status = 'dlq';
     else
-      perform mdm._raise('MJ005', format('p_status must be running or dlq, got %s', coalesce(p_status::text, 'NULL')),
-        null, 'Use mdm.list_jobs for jobs in other states.');
+      raise exception using errcode = 'MJ005',
+        message = format('p_status must be running or dlq, got %s', coalesce(p_status::text, 'NULL')),
+        hint = 'Use mdm.list_jobs for jobs in other states.';
   end case;
 end
 $$;

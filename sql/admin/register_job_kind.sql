@@ -31,11 +31,10 @@ begin
     where n.value <> o.value);
 exception
   when data_exception or check_violation or not_null_violation then
-    perform mdm._raise('MJ005',
-      format('kind %s cannot be registered: %s', coalesce(p_job_kind, 'NULL'), sqlerrm), null,
-      'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_". '
-      'The settings are those of set_job_kind.');
-    return null;
+    raise exception using errcode = 'MJ005',
+      message = format('kind %s cannot be registered: %s', coalesce(p_job_kind, 'NULL'), sqlerrm),
+      hint = 'A name has up to 200 ASCII letters, digits and "_.:-", and starts with a letter or "_". '
+        'The settings are those of set_job_kind.';
 end
 $$;
 

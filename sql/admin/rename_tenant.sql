@@ -12,7 +12,8 @@ begin
   perform mdm.require_visible_rows(p_update => '{aa_tenant}');
   perform mdm._refuse_other_tenant(p_tenant_id);
   if not mdm._is_stand_in('aa_tenant') then
-    perform mdm._raise('MJ007', 'mdm.aa_tenant belongs to the platform', null, 'Rename the tenant in the platform.');
+    raise exception using errcode = 'MJ007', message = 'mdm.aa_tenant belongs to the platform',
+      hint = 'Rename the tenant in the platform.';
   end if;
   update mdm.aa_tenant t set name = c_name where t.id = p_tenant_id;
   if not found then

@@ -13,8 +13,9 @@ begin
     paused_reason = null
   where k.job_kind = p_job_kind;
   if not found then
-    perform mdm._raise('MJ003', format('unknown job kind %s', coalesce(quote_literal(p_job_kind), 'NULL')), null,
-      'Check the name in mdm.v_job_kind.');
+    raise exception using errcode = 'MJ003',
+      message = format('unknown job kind %s', coalesce(quote_literal(p_job_kind), 'NULL')),
+      hint = 'Check the name in mdm.v_job_kind.';
   end if;
   perform mdm.write_audit('job_kind_changed', p_actor_principal_id, null, 'job_kind', p_job_kind,
     '{"paused_until": "resumed"}');

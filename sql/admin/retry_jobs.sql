@@ -22,8 +22,9 @@ begin
   perform mdm.require_isolation();
   perform mdm._check_limit(p_limit);
   if v_filter ->> 'status' <> 'pending' then
-    perform mdm._raise('MJ005', format('jobs with status %s are not waiting for a retry', v_filter ->> 'status'),
-      null, 'Omit the status. For dead jobs, use mdm.replay_jobs.');
+    raise exception using errcode = 'MJ005',
+      message = format('jobs with status %s are not waiting for a retry', v_filter ->> 'status'),
+      hint = 'Omit the status. For dead jobs, use mdm.replay_jobs.';
   end if;
 
   for job_id in

@@ -17,8 +17,8 @@ declare
   v_wait mdm.aa_job_wait := (select w from mdm.aa_job_wait w where w.job_id = p_job_id and w.state = 'open');
 begin
   if v_wait.wait_no = 0 then
-    perform mdm._raise('MJ004', format('job %s is waiting for its batch', p_job_id), null,
-      'It starts when all jobs of the batch have finished or been cancelled.');
+    raise exception using errcode = 'MJ004', message = format('job %s is waiting for its batch', p_job_id),
+      hint = 'It starts when all jobs of the batch have finished or been cancelled.';
   elsif mdm._is_sleep(v_wait) then
     perform mdm._drop_deadlines(array[p_job_id], array[v_wait.deadline]);
     update mdm.aa_job_wait w
@@ -26,8 +26,9 @@ begin
     where w.job_id = p_job_id and w.wait_no = v_wait.wait_no;
     perform mdm._close_waits(array[p_job_id]);
   elsif v_wait.wait_no > 0 then
-    perform mdm._raise('MJ004', format('job %s is waiting for jobs or a signal, in wait %L', p_job_id, v_wait.name),
-      null, format('See mdm.explain_job(%s). Send the signal, or cancel those jobs.', p_job_id));
+    raise exception using errcode = 'MJ004',
+      message = format('job %s is waiting for jobs or a signal, in wait %L', p_job_id, v_wait.name),
+      hint = format('See mdm.explain_job(%s). Send the signal, or cancel those jobs.', p_job_id);
   end if;
   -- at infinity it is due, and waits for a lock key or a concurrency limit
   if v_job.available_at <= clock_timestamp() or v_job.available_at = mdm._parked() then

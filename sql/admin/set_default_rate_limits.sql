@@ -25,26 +25,27 @@ begin
   perform mdm.require_isolation();
   perform mdm.require_visible_rows(p_update => '{aa_tenant}');
   if v_rps not between 0 and 1000000 or v_burst not between 1 and 1000000 then
-    perform mdm._raise('MJ005', format('invalid rate limit: %s jobs/s with a burst of %s', v_rps, v_burst), null,
-      'p_rps must be between 0 and 1000000, and p_burst between 1 and 1000000.');
+    raise exception using errcode = 'MJ005',
+      message = format('invalid rate limit: %s jobs/s with a burst of %s', v_rps, v_burst),
+      hint = 'p_rps must be between 0 and 1000000, and p_burst between 1 and 1000000.';
   end if;
   select string_agg(quote_nullable(u.kind), ', ' order by u.kind)
   into v_unknown
   from unnest(v_kinds) u (kind)
   where mdm._settings_with(u.kind, '{}') is null;
   if v_unknown is not null then
-    perform mdm._raise('MJ003', format('unknown job kind %s', v_unknown), null,
-      'Check the name in mdm.v_job_kind, or register the kind first.');
+    raise exception using errcode = 'MJ003', message = format('unknown job kind %s', v_unknown),
+      hint = 'Check the name in mdm.v_job_kind, or register the kind first.';
   end if;
   if p_tenant_id <> all (mdm.bound_tenants()) then
-    perform mdm._raise('MJ007', format('this login is not bound to tenant %s', p_tenant_id), null,
-      'Use a login that is bound to this tenant, or to none.');
+    raise exception using errcode = 'MJ007', message = format('this login is not bound to tenant %s', p_tenant_id),
+      hint = 'Use a login that is bound to this tenant, or to none.';
   end if;
   select coalesce(t.metadata, '{}') into v_metadata from mdm.aa_tenant t where t.id = p_tenant_id for no key update;
   if not found or jsonb_typeof(v_metadata) <> 'object' then
-    perform mdm._raise('MJ005',
-      format('no tenant %s whose metadata is a JSON object', coalesce(p_tenant_id::text, 'NULL')), null,
-      'Check the id and the metadata in mdm.aa_tenant, or create the tenant first.');
+    raise exception using errcode = 'MJ005',
+      message = format('no tenant %s whose metadata is a JSON object', coalesce(p_tenant_id::text, 'NULL')),
+      hint = 'Check the id and the metadata in mdm.aa_tenant, or create the tenant first.';
   end if;
 
   v_set := case when jsonb_typeof(v_metadata -> 'rate_limit') = 'object' then v_metadata -> 'rate_limit' else '{}' end;

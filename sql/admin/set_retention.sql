@@ -16,18 +16,20 @@ begin
   perform mdm.require_isolation();
   perform mdm._restore_seed(p_may_wait => true);
   if mdm.bound_tenants() is not null then
-    perform mdm._raise('MJ007', format('%s may not change the retention of a table', session_user),
-      'The login is bound to tenants, and the table is shared by all tenants.',
-      'Use a login that is not bound to tenants.');
+    raise exception using errcode = 'MJ007',
+      message = format('%s may not change the retention of a table', session_user),
+      detail = 'The login is bound to tenants, and the table is shared by all tenants.',
+      hint = 'Use a login that is not bound to tenants.';
   elsif not exists (select from mdm.aa_job_retention r where r.table_name = p_table_name) then
-    perform mdm._raise('MJ005', format('table %L has no retention setting', p_table_name), null,
-      'Pass a table_name from mdm.table_retention(). For jobs, use mdm.set_job_kind.');
+    raise exception using errcode = 'MJ005', message = format('table %L has no retention setting', p_table_name),
+      hint = 'Pass a table_name from mdm.table_retention(). For jobs, use mdm.set_job_kind.';
   elsif p_retention is not null and not mdm._is_stand_in(p_table_name) then
-    perform mdm._raise('MJ007', format('mdm.%s belongs to the platform', p_table_name), null,
-      'Have the platform delete its old rows.');
+    raise exception using errcode = 'MJ007', message = format('mdm.%s belongs to the platform', p_table_name),
+      hint = 'Have the platform delete its old rows.';
   elsif p_retention not between c_shortest and c_longest then
-    perform mdm._raise('MJ005', format('retention must be between 1 day and 100 years, got %s', p_retention), null,
-      'Pass an interval such as ''90 days'', or NULL to keep the rows forever.');
+    raise exception using errcode = 'MJ005',
+      message = format('retention must be between 1 day and 100 years, got %s', p_retention),
+      hint = 'Pass an interval such as ''90 days'', or NULL to keep the rows forever.';
   end if;
   update mdm.aa_job_retention r
   set retention = p_retention,

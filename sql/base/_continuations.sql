@@ -128,8 +128,9 @@ language plpgsql
 as $$
 begin
   if coalesce(octet_length(p_name), 0) not between 1 and 200 then
-    perform mdm._raise('MJ005', format('the name of a job''s signal has %s bytes', coalesce(octet_length(p_name), 0)),
-      null, 'Use a name of 1 to 200 bytes.');
+    raise exception using errcode = 'MJ005',
+      message = format('the name of a job''s signal has %s bytes', coalesce(octet_length(p_name), 0)),
+      hint = 'Use a name of 1 to 200 bytes.';
   end if;
   return format('job/%s/%s', mdm._first_job(p_job_id), p_name);
 end

@@ -1,23 +1,4 @@
--- Raising errors, checking common arguments, and grouping similar error texts.
-
--- Raises an error with the code p_sqlstate (MJnnn), a message, a detail (NULL = none) and a hint.
--- The engine's errors for callers go through this function, so that each has a SQLSTATE and a hint that names the
--- remedy. Warnings, and errors that a function catches itself, use RAISE directly. The built-in kinds have their own
--- helper.
-create or replace function mdm._raise(p_sqlstate text, p_message text, p_detail text, p_hint text)
-returns void
-language plpgsql
-parallel safe
-set search_path = pg_catalog, pg_temp
-as $$
-begin
-  -- RAISE rejects a NULL detail, and prints a blank line for an empty one.
-  if p_detail is null then
-    raise exception using errcode = p_sqlstate, message = p_message, hint = p_hint;
-  end if;
-  raise exception using errcode = p_sqlstate, message = p_message, detail = p_detail, hint = p_hint;
-end
-$$;
+-- Checking common arguments, and grouping similar error texts.
 
 -- Returns the hint for a JSON argument of the wrong type: p_hint, unless the value was encoded twice.
 -- Some drivers, such as postgres.js, encode JSON text again. The usual hint would then mislead.
@@ -70,7 +51,9 @@ declare
   c_max_limit constant int := 10000;
 begin
   if p_limit not between 1 and c_max_limit then
-    perform mdm._raise('MJ005', format('p_limit must be between 1 and %s, got %s', c_max_limit, p_limit), null, p_hint);
+    raise exception using errcode = 'MJ005',
+      message = format('p_limit must be between 1 and %s, got %s', c_max_limit, p_limit),
+      hint = p_hint;
   end if;
   return p_limit;
 end

@@ -23,10 +23,10 @@ language plpgsql
 as $$
 begin
   if to_regprocedure('mdm._no_roles()') is null then
-    perform mdm._raise('MJ007',
-      format('%I is bound to tenants, but this database was restored without its owners', session_user),
-      format('The queue belongs to %I instead of mdm_owner, so limits cannot count all jobs.', current_user),
-      'Repeat the installation, which restores the owners: see docs/reference/health.md#repair-an-installation.');
+    raise exception using errcode = 'MJ007',
+      message = format('%I is bound to tenants, but this database was restored without its owners', session_user),
+      detail = format('The queue belongs to %I instead of mdm_owner, so limits cannot count all jobs.', current_user),
+      hint = 'Repeat the installation, which restores the owners: see docs/reference/health.md#repair-an-installation.';
   end if;
 end
 $$;
@@ -106,10 +106,10 @@ begin
     and p.prorettype = p_result
     and not p.proretset;
   if not found or v_problem is not null then
-    perform mdm._raise('MJ007',
-      format('no function %s(%s) returns %s that a kind can use', p_function, p_argument, p_result),
-      coalesce(v_problem, 'No function has this schema, name and signature.'),
-      format('Create it as a member of %s and include the schema in its name.', mdm._owner()));
+    raise exception using errcode = 'MJ007',
+      message = format('no function %s(%s) returns %s that a kind can use', p_function, p_argument, p_result),
+      detail = coalesce(v_problem, 'No function has this schema, name and signature.'),
+      hint = format('Create it as a member of %s and include the schema in its name.', mdm._owner());
   end if;
   return v_function;
 end

@@ -137,8 +137,8 @@ begin
       and (v_text ~ '^([0-9]+[-/.])?(1[3-9]|[23][0-9])[-/.]' or current_setting('datestyle') ~ 'DMY'))
     or v_text ~* '(^|[ -])(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*[ ,-](.* )?[0-9]{4}')
   then
-    perform mdm._raise('MJ005', format('%s is not a valid time: %L', p_name, left(p_text, 100)), null,
-      'Use ISO 8601 with an offset, such as 2030-01-31T12:00:00+01:00, or a duration such as 2h.');
+    raise exception using errcode = 'MJ005', message = format('%s is not a valid time: %L', p_name, left(p_text, 100)),
+      hint = 'Use ISO 8601 with an offset, such as 2030-01-31T12:00:00+01:00, or a duration such as 2h.';
   end if;
   return v_text::timestamptz;
 end
@@ -159,9 +159,10 @@ declare
 begin
   -- Nobody writes three decimals that end in a zero, but many write thousands like that.
   if v_parts[1] ~ ',|^[1-9][0-9]{0,2}[.]([0-9]{2}0|[0-9]{3}([.][0-9]{3})+)$' then
-    perform mdm._raise('MJ005', format('%s has an ambiguous number: %L', p_name, left(p_text, 100)),
-      'A point or a comma can separate thousands or decimals.',
-      'Write no thousands separator, and decimals with a point and no final zero, such as "1500/h" or "1.5/h".');
+    raise exception using errcode = 'MJ005',
+      message = format('%s has an ambiguous number: %L', p_name, left(p_text, 100)),
+      detail = 'A point or a comma can separate thousands or decimals.',
+      hint = 'Write no thousands separator, and decimals with a point and no final zero, such as "1500/h" or "1.5/h".';
   end if;
   if v_parts[1] ~ '^[0-9]+([.][0-9]+)?$' and v_seconds > 0 then
     v_rate := case v_seconds
@@ -173,9 +174,9 @@ begin
   end if;
   -- The columns have the same check, but its error would not say how to write a rate.
   if v_rate is null or v_rate !~ '^(?=.*[1-9])[0-9]{1,9}([.][0-9]{1,6})?/[smh]$' then
-    perform mdm._raise('MJ005', format('%s is not a rate: %L', p_name, left(p_text, 100)), null,
-      'Use a number above 0 per unit of time, such as "14/s", "100/min" or "500/day", with at most 9 digits '
-      'and 6 decimals. null removes the limit, and pause_kind stops a kind.');
+    raise exception using errcode = 'MJ005', message = format('%s is not a rate: %L', p_name, left(p_text, 100)),
+      hint = 'Use a number above 0 per unit of time, such as "14/s", "100/min" or "500/day", with at most 9 digits '
+        'and 6 decimals. null removes the limit, and pause_kind stops a kind.';
   end if;
   return v_rate;
 end

@@ -7,15 +7,18 @@ set search_path = pg_catalog, pg_temp
 as $$
 begin
   if mdm.bound_tenants() is not null then
-    perform mdm._raise('MJ007', format('%I is bound to tenants, and may not create one', session_user), null,
-      'Use a login that is bound to no tenant.');
+    raise exception using errcode = 'MJ007',
+      message = format('%I is bound to tenants, and may not create one', session_user),
+      hint = 'Use a login that is bound to no tenant.';
   end if;
   if not mdm._is_stand_in('aa_tenant') then
-    perform mdm._raise('MJ007', 'mdm.aa_tenant belongs to the platform', null, 'Create the tenant in the platform.');
+    raise exception using errcode = 'MJ007', message = 'mdm.aa_tenant belongs to the platform',
+      hint = 'Create the tenant in the platform.';
   end if;
   -- The nil UUID stands for "no tenant" in bindings and limits.
   if mdm._tenant_or_nil(p_tenant_id) = mdm._tenant_or_nil(null) then
-    perform mdm._raise('MJ005', format('%L cannot be the ID of a tenant', p_tenant_id), null, 'Pass any other UUID.');
+    raise exception using errcode = 'MJ005', message = format('%L cannot be the ID of a tenant', p_tenant_id),
+      hint = 'Pass any other UUID.';
   end if;
   perform mdm.require_visible_rows('{aa_tenant}', p_insert => '{aa_tenant}');
   insert into mdm.aa_tenant (id, name)

@@ -27,11 +27,11 @@ declare
   v_table regclass;
 begin
   if (select r.rolsuper or r.rolbypassrls from pg_roles r where r.rolname = current_user) then
-    perform mdm._raise('MJ007',
-      format('tenants cannot be isolated, because %I bypasses row-level security', current_user),
-      'The functions of mdm jobs run as that role.',
-      'Bound logins need an owner without SUPERUSER and BYPASSRLS: see '
-      'docs/reference/health.md#an-owner-that-bypasses-row-level-security.');
+    raise exception using errcode = 'MJ007',
+      message = format('tenants cannot be isolated, because %I bypasses row-level security', current_user),
+      detail = 'The functions of mdm jobs run as that role.',
+      hint = 'Bound logins need an owner without SUPERUSER and BYPASSRLS: see '
+        'docs/reference/health.md#an-owner-that-bypasses-row-level-security.';
   end if;
   loop
     begin
@@ -53,8 +53,9 @@ begin
     exception
       when lock_not_available then
         if clock_timestamp() > c_deadline then
-          perform mdm._raise('55P03', format('binding the first login needs a lock on %s', v_table), null,
-            'Try again when long transactions have ended.');
+          raise exception using errcode = '55P03',
+            message = format('binding the first login needs a lock on %s', v_table),
+            hint = 'Try again when long transactions have ended.';
         end if;
         perform pg_sleep(random());
     end;

@@ -87,8 +87,10 @@ begin
   where mdm._tenant_or_nil(f.id::uuid) <> all (v_tenants || mdm._tenant_or_nil(p_tenant_id))
     and v_tenants is not null;
   if found then
-    perform mdm._raise('MJ007', format('a later task of the canvas is for tenant %s, which its sender may not use',
-      v_refused), null, 'Send the canvas with a login that is bound to all of its tenants, or to none.');
+    raise exception using errcode = 'MJ007',
+      message = format('a later task of the canvas is for tenant %s, which its sender may not use',
+        v_refused),
+      hint = 'Send the canvas with a login that is bound to all of its tenants, or to none.';
   end if;
   if v_tenants is distinct from (case when p_tenant_id is not null then array[p_tenant_id] end) then
     insert into mdm.aa_job_step (job_id, name, value)

@@ -70,8 +70,9 @@ begin
           and k.job_kind <> all (c_foreign)
           and (k.queue = p_options ->> 'queue' or j.payload ->> 'queue' = p_options ->> 'queue');
     else
-      perform mdm._raise('MJ005', format('invalid p_question %s', coalesce(quote_literal(p_question), 'NULL')), null,
-        'Use one of runners, claimed, scheduled, length.');
+      raise exception using errcode = 'MJ005',
+        message = format('invalid p_question %s', coalesce(quote_literal(p_question), 'NULL')),
+        hint = 'Use one of runners, claimed, scheduled, length.';
   end case;
 end
 $$;

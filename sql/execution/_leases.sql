@@ -30,17 +30,18 @@ begin
     from pg_catalog.pg_locks l
     where l.locktype = 'advisory' and l.pid = pg_backend_pid() and l.classid = mdm._purge_lock_class())
   then
-    perform mdm._raise('MJ001',
-      format('job %s has purged its own tenant, so it cannot commit: enqueue it without a tenant, and pass the tenant '
-        'as an argument', p_job_id),
-      'purged by this transaction', 'Roll back, and fail the job without a retry. The purge is then undone.');
+    raise exception using errcode = 'MJ001',
+      message = format('job %s has purged its own tenant, so it cannot commit: enqueue it without a tenant, '
+        'and pass the tenant as an argument', p_job_id),
+      detail = 'purged by this transaction',
+      hint = 'Roll back, and fail the job without a retry. The purge is then undone.';
   end if;
-  perform mdm._raise('MJ001', format('lease lost on job %s', coalesce(p_job_id::text, 'NULL')),
-    case
+  raise exception using errcode = 'MJ001', message = format('lease lost on job %s', coalesce(p_job_id::text, 'NULL')),
+    detail = case
       when v_state in ('gone', 'recovered', 'claimed again', 'stopped') then v_state
       else 'already ended by this lease'
     end,
-    'Roll back and do not repeat the call: this worker no longer holds the job.');
+    hint = 'Roll back and do not repeat the call: this worker no longer holds the job.';
 end
 $$;
 
@@ -106,9 +107,9 @@ set jit = off
 as $$
 begin
   if cardinality(p_job_ids) <> cardinality(p_lease_nos) then
-    perform mdm._raise('MJ005',
-      format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
-      'Pass one lease number for each job id.');
+    raise exception using errcode = 'MJ005',
+      message = format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)),
+      hint = 'Pass one lease number for each job id.';
   end if;
   with given as materialized (
     select g.id, g.lease_no, min(g.retry_after) as retry_after

@@ -115,9 +115,9 @@ declare
   v_isolated_ids bigint[];
 begin
   if cardinality(p_retry_afters) <> cardinality(p_job_ids) then
-    perform mdm._raise('MJ005',
-      format('%s job ids but %s delays', cardinality(p_job_ids), cardinality(p_retry_afters)), null,
-      'Pass one delay for each job id, or NULL for none.');
+    raise exception using errcode = 'MJ005',
+      message = format('%s job ids but %s delays', cardinality(p_job_ids), cardinality(p_retry_afters)),
+      hint = 'Pass one delay for each job id, or NULL for none.';
   end if;
   v_locked := mdm._lock_leased_many(p_job_ids, p_lease_nos, p_retry_afters);
   if p_is_unstarted and array_remove(v_locked.o_retry_afters, null) <> '{}' then

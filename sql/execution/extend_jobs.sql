@@ -20,9 +20,9 @@ as $$
 begin
   perform mdm.require_isolation();
   if cardinality(p_job_ids) <> cardinality(p_lease_nos) then
-    perform mdm._raise('MJ005',
-      format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)), null,
-      'Pass one lease number for each job id.');
+    raise exception using errcode = 'MJ005',
+      message = format('%s job ids but %s lease numbers', cardinality(p_job_ids), cardinality(p_lease_nos)),
+      hint = 'Pass one lease number for each job id.';
   end if;
 
   begin

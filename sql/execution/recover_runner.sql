@@ -15,8 +15,8 @@ declare
 begin
   perform mdm.require_isolation();
   if p_worker_id is null or p_crashed is null then
-    perform mdm._raise('MJ005', 'p_worker_id and p_crashed must not be NULL', null,
-      'Pass the claimed_by of the dead process.');
+    raise exception using errcode = 'MJ005', message = 'p_worker_id and p_crashed must not be NULL',
+      hint = 'Pass the claimed_by of the dead process.';
   end if;
 
   -- The server may still be executing the process's last claim. release_claims waits for that claim, and releases its

@@ -21,8 +21,8 @@ declare
 begin
   perform mdm.require_isolation();
   if not mdm._is_read_committed() then
-    perform mdm._raise('MJ005', 'tokens can be renewed only under READ COMMITTED', null,
-      'Call it after BEGIN ISOLATION LEVEL READ COMMITTED.');
+    raise exception using errcode = 'MJ005', message = 'tokens can be renewed only under READ COMMITTED',
+      hint = 'Call it after BEGIN ISOLATION LEVEL READ COMMITTED.';
   end if;
   perform mdm._lock_leased(p_job_id, p_lease_no);
   begin
@@ -35,7 +35,8 @@ begin
     if v_wait_seconds > c_head_start_seconds then
       -- The error is caught below, and rolls back the refund. The next call or a release refunds the tokens, and they
       -- must not be refunded twice.
-      perform mdm._raise('MJ004', 'the job has no token yet', null, 'Call again later.');
+      raise exception using errcode = 'MJ004', message = 'the job has no token yet',
+        hint = 'Call again later.';
     end if;
   exception
     when sqlstate 'MJ004' then

@@ -14,8 +14,9 @@ begin
   if cardinality(p_job_ids) <> any (array[cardinality(p_lease_nos), cardinality(p_steps)])
     or exists (select from unnest(p_steps) s (steps) where jsonb_typeof(s.steps) <> 'object')
   then
-    perform mdm._raise('MJ005', 'the arrays differ in length, or an element of p_steps is not a JSON object', null,
-      'For each job id pass one lease number and one object, such as {"result": 42}.');
+    raise exception using errcode = 'MJ005',
+      message = 'the arrays differ in length, or an element of p_steps is not a JSON object',
+      hint = 'For each job id pass one lease number and one object, such as {"result": 42}.';
   end if;
   return query
     with leased as materialized (

@@ -16,8 +16,8 @@ declare
   v_bound uuid[] := mdm.bound_tenants();
 begin
   if p_runner_id is null or p_stopped_lease_nos is null then
-    perform mdm._raise('MJ005', 'p_runner_id and p_stopped_lease_nos must not be NULL', null,
-      'Pass an empty array to end no hold.');
+    raise exception using errcode = 'MJ005', message = 'p_runner_id and p_stopped_lease_nos must not be NULL',
+      hint = 'Pass an empty array to end no hold.';
   end if;
 
   insert into mdm.aa_job_hold_runner (runner_id)

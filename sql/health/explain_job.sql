@@ -20,9 +20,9 @@ begin
   perform mdm.require_isolation();
   select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
   if not found then
-    perform mdm._raise('MJ002', format('no job %s', coalesce(p_job_id::text, 'NULL')),
-      'It never existed, was discarded, or was purged after its retention period.',
-      'Look for it in the audit log, mdm.v_job_audit, by object_id.');
+    raise exception using errcode = 'MJ002', message = format('no job %s', coalesce(p_job_id::text, 'NULL')),
+      detail = 'It never existed, was discarded, or was purged after its retention period.',
+      hint = 'Look for it in the audit log, mdm.v_job_audit, by object_id.';
   end if;
   select k.* into v_kind from mdm.aa_job_kind k where k.job_kind = v_job.job_kind;
 

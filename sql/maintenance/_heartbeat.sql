@@ -18,12 +18,12 @@ declare
   v_wrong text;
 begin
   if p_worker_id is null or p_kinds is null then
-    perform mdm._raise('MJ005', 'p_worker_id or p_kinds is NULL', null,
-      'Pass the ID and the kinds that the worker claims with. An empty list signs it off.');
+    raise exception using errcode = 'MJ005', message = 'p_worker_id or p_kinds is NULL',
+      hint = 'Pass the ID and the kinds that the worker claims with. An empty list signs it off.';
   end if;
   if cardinality(p_job_ids) <> cardinality(p_lease_nos) or array_position(p_job_ids || p_lease_nos, null) > 0 then
-    perform mdm._raise('MJ005', 'p_job_ids and p_lease_nos differ in length, or contain NULL', null,
-      'Pass one lease number for each job id.');
+    raise exception using errcode = 'MJ005', message = 'p_job_ids and p_lease_nos differ in length, or contain NULL',
+      hint = 'Pass one lease number for each job id.';
   end if;
   if jsonb_typeof(p_options) <> 'object' then
     v_wrong := p_options::text;
@@ -35,9 +35,10 @@ begin
       or jsonb_typeof(o.value) not in ('null', c_types ->> o.key);
   end if;
   if v_wrong is not null then
-    perform mdm._raise('MJ005', format('invalid option of the heartbeat: %s', left(v_wrong, 100)), null,
-      mdm._json_hint(p_options,
-        'Pass an object with any of tenant_ids (an array), free (a number) and notify (a boolean).'));
+    raise exception using errcode = 'MJ005',
+      message = format('invalid option of the heartbeat: %s', left(v_wrong, 100)),
+      hint = mdm._json_hint(p_options,
+        'Pass an object with any of tenant_ids (an array), free (a number) and notify (a boolean).');
   end if;
 end
 $$;
@@ -69,8 +70,8 @@ begin
   end if;
 exception
   when invalid_text_representation or numeric_value_out_of_range then
-    perform mdm._raise('MJ005', format('invalid option of the heartbeat: %s', sqlerrm), null,
-      'tenant_ids takes UUIDs, and free an integer.');
+    raise exception using errcode = 'MJ005', message = format('invalid option of the heartbeat: %s', sqlerrm),
+      hint = 'tenant_ids takes UUIDs, and free an integer.';
 end
 $$;
 

@@ -69,8 +69,8 @@ begin
   into v_deleted, v_after
   using clock_timestamp() - v_setting.retention, v_setting.resume_after, p_limit;
   if mdm.bound_tenants() is not null then
-    perform mdm._raise('MJ007', format('%s was bound to tenants during the purge', session_user), null,
-      'Nothing was deleted. Run maintenance with a login that is not bound to tenants.');
+    raise exception using errcode = 'MJ007', message = format('%s was bound to tenants during the purge', session_user),
+      hint = 'Nothing was deleted. Run maintenance with a login that is not bound to tenants.';
   end if;
   update mdm.aa_job_retention r
   set resume_after = v_after

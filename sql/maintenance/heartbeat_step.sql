@@ -25,7 +25,8 @@ begin
   elsif p_part = 'leases' then  -- by now the worker may have jobs that it has not named, so its holds must stay
     return mdm._keep_leases(p_worker_id, c_job_ids, c_lease_nos);
   elsif p_part is null or p_part not in ('timers', 'cleanup') then
-    perform mdm._raise('MJ005', format('a heartbeat has no part %L', p_part), null, 'Call mdm.heartbeat instead.');
+    raise exception using errcode = 'MJ005', message = format('a heartbeat has no part %L', p_part),
+      hint = 'Call mdm.heartbeat instead.';
   elsif cardinality(p_kinds) > 0 then
     begin
       if p_part = 'timers' then

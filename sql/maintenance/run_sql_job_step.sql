@@ -20,8 +20,8 @@ begin
   select j.* into v_job from mdm.aa_job j where j.id = p_job_id;
   select k.step_function into v_function from mdm.aa_job_kind k where k.job_kind = v_job.job_kind;
   if v_function is null then
-    perform mdm._raise('MJ005', format('jobs of kind %s need a runner', v_job.job_kind), null,
-      'Start a runner: jobrunner --kinds ' || v_job.job_kind);
+    raise exception using errcode = 'MJ005', message = format('jobs of kind %s need a runner', v_job.job_kind),
+      hint = 'Start a runner: jobrunner --kinds ' || v_job.job_kind;
   end if;
 
   execute format('select %s($1)', mdm._find_hook(v_function, 'mdm.aa_job', 'boolean')) into v_done using v_job;

@@ -32,7 +32,8 @@ declare
 begin
   perform mdm.require_isolation();
   if v_filter -> 'by_task' <> 'true' then
-    perform mdm._raise('MJ005', 'by_task must be true', null, 'Omit it to count the tasks of a kind together.');
+    raise exception using errcode = 'MJ005', message = 'by_task must be true',
+      hint = 'Omit it to count the tasks of a kind together.';
   end if;
   v_filter := v_filter - 'by_task';
   if v_tenant_id is not null then

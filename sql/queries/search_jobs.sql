@@ -32,8 +32,9 @@ begin
   perform mdm.require_isolation();
   perform mdm._check_limit(p_limit, 'Use p_before to read more jobs page by page.');
   if v_budget not between interval '0' and interval '1 minute' then
-    perform mdm._raise('MJ005', format('p_budget must be between 0 and 1 minute, got %s', p_budget), null,
-      'Use p_before to continue a search that ran out of time.');
+    raise exception using errcode = 'MJ005',
+      message = format('p_budget must be between 0 and 1 minute, got %s', p_budget),
+      hint = 'Use p_before to continue a search that ran out of time.';
   end if;
   return query
     select s.job_id, s.job_kind, s.tenant_id, s.tenant_name, s.status, case when s.job_id is not null then s.at end,

@@ -61,16 +61,18 @@ begin
       v_to := 7;
     end if;
     if v_to < v_from and v_to >= p_first and v_from <= p_last and v_match[3]::int is distinct from 0 then
-      perform mdm._raise('MJ005', format('%L is not a valid %s in a cron expression', p_field, p_what), null,
-        format('A range cannot wrap around. Write %s.', array_to_string(
+      raise exception using errcode = 'MJ005',
+        message = format('%L is not a valid %s in a cron expression', p_field, p_what),
+        hint = format('A range cannot wrap around. Write %s.', array_to_string(
           array_replace(string_to_array(v_field, ','), v_part, mdm._unwrap_range(v_from, v_to,
             coalesce(v_match[3]::int, 1), p_first, case p_what when 'weekday' then 6 else p_last end,
-            case when p_field ~* '[a-z]' then p_names end)), ',')));
+            case when p_field ~* '[a-z]' then p_names end)), ','));
     elsif v_match is null or v_from < p_first or v_to > p_last or v_to < v_from or v_match[3]::int = 0 then
-      perform mdm._raise('MJ005', format('%L is not a valid %s in a cron expression', p_field, p_what),
-        format('The allowed values are %s to %s.', p_first, p_last),
-        'Use a number, a range (1-5), a list (1,3,5), a step (*/15) or *. '
-        'Instead of five fields you can use a macro such as @daily, or an interval such as 15m.');
+      raise exception using errcode = 'MJ005',
+        message = format('%L is not a valid %s in a cron expression', p_field, p_what),
+        detail = format('The allowed values are %s to %s.', p_first, p_last),
+        hint = 'Use a number, a range (1-5), a list (1,3,5), a step (*/15) or *. '
+          'Instead of five fields you can use a macro such as @daily, or an interval such as 15m.';
     end if;
     v_numbers := v_numbers || array(select generate_series(v_from, v_to, coalesce(v_match[3]::int, 1)));
   end loop;
@@ -90,17 +92,17 @@ declare
   v_nth text[] := regexp_match(v_fields[5], '^([a-z0-9]+)#([1-5])$', 'i');
 begin
   if cardinality(v_fields) is distinct from 5 or length(p_cron) > 200 then
-    perform mdm._raise('MJ005',
-      format('%L has %s than the five fields of a cron expression', left(p_cron, 50),
+    raise exception using errcode = 'MJ005',
+      message = format('%L has %s than the five fields of a cron expression', left(p_cron, 50),
         case when cardinality(v_fields) > 5 or length(p_cron) > 200 then 'more' else 'fewer' end),
-      null,
-      'The fields are minute, hour, day of the month, month and weekday. '
-      'You can also use a macro such as @daily, or an interval such as 15m.');
+      hint = 'The fields are minute, hour, day of the month, month and weekday. '
+        'You can also use a macro such as @daily, or an interval such as 15m.';
   end if;
   if v_nth is not null and v_fields[3] in ('*', '?') then
-    perform mdm._raise('MJ005', format('%L is not a valid weekday in a cron expression', v_fields[5]), null,
-      format('Write %s %s %s-%s %s +%s, where + requires both day fields to match.', v_fields[1], v_fields[2],
-        7 * v_nth[2]::int - 6, least(7 * v_nth[2]::int, 31), v_fields[4], v_nth[1]));
+    raise exception using errcode = 'MJ005',
+      message = format('%L is not a valid weekday in a cron expression', v_fields[5]),
+      hint = format('Write %s %s %s-%s %s +%s, where + requires both day fields to match.', v_fields[1], v_fields[2],
+        7 * v_nth[2]::int - 6, least(7 * v_nth[2]::int, 31), v_fields[4], v_nth[1]);
   end if;
   -- Quartz and others mark the unused day field with a question mark.
   return v_fields[1:2] || array_replace(v_fields[3:3], '?', '*') || v_fields[4]
@@ -218,9 +220,8 @@ begin
     end if;
     v_day := v_day + 1;
   end loop;
-  perform mdm._raise('MJ005', format('the cron expression %L never matches', p_cron), null,
-    'Correct the day or the month. For the last day of the month, use L.');
-  return null;
+  raise exception using errcode = 'MJ005', message = format('the cron expression %L never matches', p_cron),
+    hint = 'Correct the day or the month. For the last day of the month, use L.';
 end
 $$;
 
@@ -239,9 +240,9 @@ begin
   if v_every is not null and (
     v_every < interval '1 second' or extract(epoch from v_every) % 1 <> 0 or p_cron ~* ':|mon|[0-9 ]y|p[^t]*m')
   then
-    perform mdm._raise('MJ005', format('%L is not a valid interval for a schedule', p_cron), null,
-      'Use a whole number of seconds, such as 90s or 1h30m. '
-      'For a time of day, months or years, use a cron expression.');
+    raise exception using errcode = 'MJ005', message = format('%L is not a valid interval for a schedule', p_cron),
+      hint = 'Use a whole number of seconds, such as 90s or 1h30m. '
+        'For a time of day, months or years, use a cron expression.';
   end if;
   return v_every;
 end

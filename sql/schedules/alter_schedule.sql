@@ -21,15 +21,17 @@ declare
   v_next_at timestamptz;
 begin
   if jsonb_typeof(p_settings) is distinct from 'object' then
-    perform mdm._raise('MJ005', 'p_settings is not a JSON object', null, mdm._json_hint(p_settings, c_hint));
+    raise exception using errcode = 'MJ005', message = 'p_settings is not a JSON object',
+      hint = mdm._json_hint(p_settings, c_hint);
   end if;
   select min(s.key)
   into v_invalid
   from jsonb_each(p_settings) s
   where jsonb_typeof(s.value) is distinct from c_types ->> s.key;
   if v_invalid is not null then
-    perform mdm._raise('MJ005', format('the schedule setting %L is unknown or has the wrong type', v_invalid),
-      null, c_hint);
+    raise exception using errcode = 'MJ005',
+      message = format('the schedule setting %L is unknown or has the wrong type', v_invalid),
+      hint = c_hint;
   end if;
   v_new := jsonb_populate_record(v_old, p_settings);
   if v_new is not distinct from v_old then

@@ -13,7 +13,8 @@ declare
 begin
   perform mdm.require_isolation();
   if coalesce(p_action, '') not in ('pause', 'resume', 'drop') then
-    perform mdm._raise('MJ005', format('p_action is %L', left(p_action, 50)), null, 'Use pause, resume or drop.');
+    raise exception using errcode = 'MJ005', message = format('p_action is %L', left(p_action, 50)),
+      hint = 'Use pause, resume or drop.';
   end if;
   v_schedule := mdm._lock_app_schedule(p_name, p_tenant_id);
   if v_schedule.id is null then

@@ -14,8 +14,9 @@ declare
   v_every interval := mdm._schedule_interval(p_cron);
 begin
   if p_timezone ~* '^[a-z ]*[+-]?[0-9:]*[1-9][0-9:]*$' then
-    perform mdm._raise('MJ005', format('%L is an offset, not a time zone', left(p_timezone, 50)),
-      'PostgreSQL would read its sign the other way round.', 'Use a zone name such as Europe/Berlin.');
+    raise exception using errcode = 'MJ005', message = format('%L is an offset, not a time zone', left(p_timezone, 50)),
+      detail = 'PostgreSQL would read its sign the other way round.',
+      hint = 'Use a zone name such as Europe/Berlin.';
   end if;
   if v_every is not null then
     return date_bin(v_every, p_after, c_origin) + v_every;

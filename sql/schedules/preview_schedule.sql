@@ -14,7 +14,8 @@ begin
   perform mdm.require_isolation();
   v_options := mdm._schedule_options(p_options, '{"count": 5}');
   if v_options ->> 'count' !~ '^([1-9][0-9]?|100)$' then
-    perform mdm._raise('MJ005', format('count is %s', left(v_options ->> 'count', 50)), null, 'Use 1 to 100.');
+    raise exception using errcode = 'MJ005', message = format('count is %s', left(v_options ->> 'count', 50)),
+      hint = 'Use 1 to 100.';
   end if;
   v_problem := mdm._timing_problem(p_cron, v_options);
   if v_problem is not null then

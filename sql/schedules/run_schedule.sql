@@ -15,8 +15,10 @@ declare
   v_run record := mdm._start_extra_run(v_schedule, p_actor_principal_id);
 begin
   if not v_run.o_is_new then
-    perform mdm._raise('MJ004', format('job %s of schedule %L has not finished', v_run.o_job_id, p_name),
-      'The schedule does not allow overlapping runs.', 'Wait for that job, or cancel it with mdm.stop_job.');
+    raise exception using errcode = 'MJ004',
+      message = format('job %s of schedule %L has not finished', v_run.o_job_id, p_name),
+      detail = 'The schedule does not allow overlapping runs.',
+      hint = 'Wait for that job, or cancel it with mdm.stop_job.';
   end if;
   return v_run.o_job_id;
 end

@@ -27,8 +27,8 @@ begin
   v_job := (mdm._parse_jobs(jsonb_build_array(p_job), '')).o_jobs[1];
   v_unfit_key := (select min(k.key) from jsonb_object_keys(p_job - c_job_keys - c_option_keys) k (key));
   if v_unfit_key is not null then
-    perform mdm._raise('MJ005', format('the job of a schedule cannot have %s', v_unfit_key), null,
-      format('Its keys are %s.', array_to_string(c_job_keys || c_option_keys, ', ')));
+    raise exception using errcode = 'MJ005', message = format('the job of a schedule cannot have %s', v_unfit_key),
+      hint = format('Its keys are %s.', array_to_string(c_job_keys || c_option_keys, ', '));
   end if;
 
   if coalesce(p_name, '') = '' then

@@ -61,8 +61,9 @@ begin
     when 'restless' then
       v_count := (select count(*) from mdm._often_released_jobs(p_job_kind));
     else
-      perform mdm._raise('MJ005', format('invalid p_place %s', coalesce(quote_literal(p_place), 'NULL')), null,
-        'Use one of due, waiting, later, resumable, running, done, failed, dlq, restless.');
+      raise exception using errcode = 'MJ005',
+        message = format('invalid p_place %s', coalesce(quote_literal(p_place), 'NULL')),
+        hint = 'Use one of due, waiting, later, resumable, running, done, failed, dlq, restless.';
   end case;
   return least(v_count, p_limit);
 end

@@ -12,8 +12,8 @@ declare
   v_lost record;
 begin
   if jsonb_typeof(p_waits) is distinct from 'array' then
-    perform mdm._raise('MJ005', 'p_waits is not a JSON array', null,
-      'Pass [{"job_id": 7, "lease_no": 1, "name": "...", "jobs": [...]}, ...].');
+    raise exception using errcode = 'MJ005', message = 'p_waits is not a JSON array',
+      hint = 'Pass [{"job_id": 7, "lease_no": 1, "name": "...", "jobs": [...]}, ...].';
   end if;
   select g.job_id, g.lease_no
   into v_lost
@@ -151,8 +151,9 @@ begin
         and a.place = case when n.joins ->> 'index' ~ '^[0-9]{1,6}$' then (n.joins ->> 'index')::int + 1 end
       offset 0) i on true;
     if v_found.unknown is not null then
-      perform mdm._raise('MJ005', format('an element joins %s, which is no job of an earlier wait', v_found.unknown),
-        null, 'Pass "joins": {"wait": "its name", "index": 0}, where the first element has the index 0.');
+      raise exception using errcode = 'MJ005',
+        message = format('an element joins %s, which is no job of an earlier wait', v_found.unknown),
+        hint = 'Pass "joins": {"wait": "its name", "index": 0}, where the first element has the index 0.';
     end if;
     exit when v_found.child_ids = v_locked_ids;
     v_locked_ids := v_found.child_ids;

@@ -7,8 +7,9 @@ language plpgsql
 as $$
 begin
   if coalesce(octet_length(p_key), 0) not between 1 and 255 then
-    perform mdm._raise('MJ005', format('the key of a signal has %s bytes', coalesce(octet_length(p_key), 0)), null,
-      'Use a key of 1 to 255 bytes.');
+    raise exception using errcode = 'MJ005',
+      message = format('the key of a signal has %s bytes', coalesce(octet_length(p_key), 0)),
+      hint = 'Use a key of 1 to 255 bytes.';
   end if;
   return p_key;
 end
@@ -23,7 +24,8 @@ language plpgsql
 as $$
 begin
   if p_duration not between interval '0' and interval '100 years' then
-    perform mdm._raise('MJ005', format('%s is %s', p_what, p_duration), null, 'Use a duration of 0 to 100 years.');
+    raise exception using errcode = 'MJ005', message = format('%s is %s', p_what, p_duration),
+      hint = 'Use a duration of 0 to 100 years.';
   end if;
   return clock_timestamp() + make_interval(secs => extract(epoch from p_duration));
 end
@@ -47,7 +49,8 @@ begin
   if c_sleep ? 'sleep_until' then
     v_time := greatest(mdm._parse_time(c_sleep ->> 'sleep_until', c_what, false), c_now);
     if v_time > c_now + interval '100 years' then
-      perform mdm._raise('MJ005', format('%s ends at %s', c_what, v_time), null, 'Use a time within 100 years.');
+      raise exception using errcode = 'MJ005', message = format('%s ends at %s', c_what, v_time),
+        hint = 'Use a time within 100 years.';
     end if;
     return v_time;
   end if;
@@ -163,7 +166,7 @@ begin
   where c.problem is not null
   limit 1;
   if found then
-    perform mdm._raise('MJ005', v_problem[1], null, v_problem[2]);
+    raise exception using errcode = 'MJ005', message = v_problem[1], hint = v_problem[2];
   end if;
 end
 $$;
@@ -192,10 +195,11 @@ begin
         and (e.job ->> 'tenant_id')::uuid is not distinct from a.tenant_id)
   limit 1;
   if found then
-    perform mdm._raise('MJ005',
-      format('a child has the lock key %L, which job %s keeps until it is done', v_blocker.lock_key, v_blocker.id),
-      'The kind of that job has strict_order, so each would wait for the other.',
-      'Give the child no lock key, or another.');
+    raise exception using errcode = 'MJ005',
+      message = format('a child has the lock key %L, which job %s keeps until it is done', v_blocker.lock_key,
+        v_blocker.id),
+      detail = 'The kind of that job has strict_order, so each would wait for the other.',
+      hint = 'Give the child no lock key, or another.';
   end if;
 end
 $$;

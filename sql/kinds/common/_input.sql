@@ -1,7 +1,7 @@
 -- Validating input in the built-in kinds.
 
 -- Raises an error with p_sqlstate, one of the engine's codes, and with a message, an optional detail and a hint.
--- The kinds may not call the engine's private functions, so they have their own.
+-- It is for queries, which cannot use RAISE. It is volatile, so that the planner does not raise the error early.
 create or replace function mdm._refuse(p_sqlstate text, p_message text, p_detail text, p_hint text)
 returns void
 language plpgsql
@@ -26,8 +26,9 @@ declare
   c_max_limit constant int := 10000;
 begin
   if p_limit not between 1 and c_max_limit then
-    perform mdm._refuse('MJ005', format('p_limit must be between 1 and %s, got %s', c_max_limit, p_limit), null,
-      'Call the function repeatedly for more rows.');
+    raise exception using errcode = 'MJ005',
+      message = format('p_limit must be between 1 and %s, got %s', c_max_limit, p_limit),
+      hint = 'Call the function repeatedly for more rows.';
   end if;
 end
 $$;
@@ -39,8 +40,8 @@ language plpgsql
 as $$
 begin
   if (case when jsonb_typeof(p_options) = 'object' then p_options - p_keys else p_options end) <> '{}' then
-    perform mdm._refuse('MJ005', 'p_options has an unknown key, or is not an object', null,
-      format('Pass an object with any of these keys: %s.', array_to_string(p_keys, ', ')));
+    raise exception using errcode = 'MJ005', message = 'p_options has an unknown key, or is not an object',
+      hint = format('Pass an object with any of these keys: %s.', array_to_string(p_keys, ', '));
   end if;
 end
 $$;

@@ -15,8 +15,10 @@ declare
 begin
   perform mdm.require_isolation();
   if jsonb_typeof(p_options) <> 'object' or p_options ?| '{job_kind,payload,tenant_id}' then
-    perform mdm._refuse('MJ005', 'p_options must be an object without job_kind, payload and tenant_id', null,
-      'Pass the other keys of a job in mdm.enqueue_jobs, such as {"idempotency_key": "invoice-7", "priority": 200}.');
+    raise exception using errcode = 'MJ005',
+      message = 'p_options must be an object without job_kind, payload and tenant_id',
+      hint = 'Pass the other keys of a job in mdm.enqueue_jobs, such as {"idempotency_key": "invoice-7", "priority": '
+        '200}.';
   end if;
   perform mdm._check_email(v_payload);
   select j.job_id

@@ -32,8 +32,9 @@ begin
         offset 0)
     end;
   if v_misread is not null then
-    perform mdm._refuse('MJ005', format('the file was read by a release that misreads the values in %s', v_misread),
-      null, 'Upgrade mdm-jobs where the file is uploaded, and import it again. Nothing was stored.');
+    raise exception using errcode = 'MJ005',
+      message = format('the file was read by a release that misreads the values in %s', v_misread),
+      hint = 'Upgrade mdm-jobs where the file is uploaded, and import it again. Nothing was stored.';
   end if;
 end
 $$;

@@ -18,8 +18,9 @@ begin
   where w.id = p_endpoint_id
     and (c_tenant_ids is null or w.tenant_id = any (c_tenant_ids));
   if not found then
-    perform mdm._refuse('MJ002', format('no such endpoint %s', coalesce(p_endpoint_id::text, 'NULL')), null,
-      'Look for the endpoint_id in mdm.list_webhook_endpoints().');
+    raise exception using errcode = 'MJ002',
+      message = format('no such endpoint %s', coalesce(p_endpoint_id::text, 'NULL')),
+      hint = 'Look for the endpoint_id in mdm.list_webhook_endpoints().';
   end if;
 end
 $$;

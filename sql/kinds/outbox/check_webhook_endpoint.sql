@@ -16,12 +16,13 @@ begin
     return new;
   end if;
   if c_error is not null then
-    perform mdm._refuse('MJ005', c_error, null,
-      'Set headers to an object such as {"Authorization": "Bearer ..."}, or to NULL.');
+    raise exception using errcode = 'MJ005', message = c_error,
+      hint = 'Set headers to an object such as {"Authorization": "Bearer ..."}, or to NULL.';
   end if;
   if pg_typeof(new.max_concurrency) = 'int'::regtype and to_jsonb(new.max_concurrency) < '1' then
-    perform mdm._refuse('MJ005', format('max_concurrency must be at least 1, got %s', new.max_concurrency), null,
-      'Use NULL for the runner''s limit. To hold back all requests, set paused_until.');
+    raise exception using errcode = 'MJ005',
+      message = format('max_concurrency must be at least 1, got %s', new.max_concurrency),
+      hint = 'Use NULL for the runner''s limit. To hold back all requests, set paused_until.';
   end if;
   return new;
 end

@@ -32,8 +32,8 @@ begin
   perform mdm.require_isolation();
   perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
   if num_nonnulls(p_event_id, p_since) <> 1 then
-    perform mdm._refuse('MJ005', 'pass either p_event_id or p_since', null,
-      'p_event_id sends one event again, and p_since the events that were created since that time.');
+    raise exception using errcode = 'MJ005', message = 'pass either p_event_id or p_since',
+      hint = 'p_event_id sends one event again, and p_since the events that were created since that time.';
   end if;
   perform mdm._check_option_keys(p_options, '{limit, cursor}');
   v_limit := coalesce((p_options ->> 'limit')::int, 10000);
@@ -41,7 +41,8 @@ begin
   v_began_at := (p_options #>> '{cursor, began_at}')::timestamptz;
   v_after := (p_options #>> '{cursor, after_event_id}')::bigint;
   if p_options ->> 'cursor' is not null and num_nulls(v_began_at, v_after) > 0 then
-    perform mdm._refuse('MJ005', 'the cursor is invalid', null, 'Pass the cursor of the previous result unchanged.');
+    raise exception using errcode = 'MJ005', message = 'the cursor is invalid',
+      hint = 'Pass the cursor of the previous result unchanged.';
   end if;
   v_endpoint := mdm._require_endpoint(p_endpoint_id);
 
@@ -72,8 +73,9 @@ begin
     where (d.event_id, d.endpoint_id) between (p_event_id, p_endpoint_id) and (p_event_id, p_endpoint_id)
       and exists (select from mdm.aa_outbox_event o where o.id = p_event_id))
   then
-    perform mdm._refuse('MJ002', format('endpoint %s has no delivery of event %s', p_endpoint_id, p_event_id), null,
-      'The event was not meant for this endpoint, is still new, or was deleted after its retention.');
+    raise exception using errcode = 'MJ002',
+      message = format('endpoint %s has no delivery of event %s', p_endpoint_id, p_event_id),
+      hint = 'The event was not meant for this endpoint, is still new, or was deleted after its retention.';
   end if;
   v_cutoff := mdm._retention_cutoff();
   return jsonb_build_object('resent', v_count, 'cursor', v_cursor, 'endpoint_enabled', v_endpoint.o_enabled,

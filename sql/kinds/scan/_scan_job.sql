@@ -18,9 +18,9 @@ begin
   perform mdm.require_visible_rows(p_update => '{ddm_attachment}');
   attachment_id := mdm._uuid_of(v_job.payload ->> 'attachment_id');
   if attachment_id is null then
-    perform mdm._refuse('MJ005', 'the payload of virus_scan names no attachment',
-      format('payload: %s', left(v_job.payload::text, 200)),
-      'Pass {"attachment_id": "<uuid>"}.');
+    raise exception using errcode = 'MJ005', message = 'the payload of virus_scan names no attachment',
+      detail = format('payload: %s', left(v_job.payload::text, 200)),
+      hint = 'Pass {"attachment_id": "<uuid>"}.';
   end if;
   tenant_id := v_job.tenant_id;
   is_last := v_job.attempts >= v_job.max_attempts;

@@ -454,6 +454,13 @@ def test_disabled_kind_refuses_new_jobs_but_runs_queued_ones(conn: Connection) -
     finish(conn, claimed)
 
 
+def test_context_of_an_error_does_not_repeat_its_text(conn: Connection) -> None:
+    with pytest.raises(psycopg.Error) as raised:
+        enqueue(conn, "reindx")
+    assert str(raised.value).count("unknown job kind") == 1
+    assert str(raised.value).count("Check the spelling") == 1
+
+
 def test_job_of_a_new_kind_has_the_default_priority_and_attempts(conn: Connection) -> None:
     make_kind(conn, "brand_new")
     row = job(conn, enqueue(conn, "brand_new"))
