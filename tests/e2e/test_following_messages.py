@@ -10,7 +10,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 import incli
 from devkit.demo.hooks import hooks
 from devkit.demo.postbox import postbox
-from docpages import blocks
+from docpages import sql_blocks
 from factories.entities import add_entities, make_stale, make_type, stale
 from factories.jobs import call, enqueue, job, make_due, make_kind, make_tenant, status, statuses, value
 from factories.outbox import make_endpoint, make_event
@@ -18,7 +18,7 @@ from installed import hand_to_plain_owner
 from jobrunner import schema
 from jobrunner.kinds import HANDLERS
 from runnerkit import eventually, jobrunner, run
-from servers.cluster import ROOT, database
+from servers.cluster import database
 
 pytestmark = pytest.mark.usefixtures("template")  # which creates the logins of the roles
 
@@ -310,7 +310,7 @@ def test_checklist_hides_the_bodies_of_a_handmade_mail_kind(dsn, conn, connect, 
     make_kind(conn, "email_send", redact=["subject"])
     show = (as_role(dsn, "mdm_monitor"), "jobs", "show", str(enqueue(conn, "email_send", MAIL, tenant_id=tenant)))
     assert "is 4711" in incli.run(*show)[1]
-    [remedy] = [each for each in blocks(ROOT / "docs/operate/upgrades.md") if "'email_send'" in each.text]
-    connect(role="mdm_admin").execute(remedy.text)
+    [remedy] = [sql for sql in sql_blocks("docs/reference/older-upgrades.md", "To 0.15.0") if "'email_send'" in sql]
+    connect(role="mdm_admin").execute(remedy)
     assert "is 4711" not in incli.run(*show)[1]
     assert "Your code" not in incli.run(*show)[1]
