@@ -58,7 +58,11 @@ def load_time(text: str) -> datetime:
 
 
 def load_interval(text: str) -> timedelta:
-    """Parse an interval in the postgres style. One that is too long for Python becomes the longest that it has."""
+    """Parse an interval in the postgres style. One that is too long for Python becomes the longest that it has.
+
+    psycopg's loader trusts the style that the connection reports, which can be out of date behind a pooler. Its error
+    for another style then cannot be told from that for an overflow.
+    """
     longest = -timedelta(days=timedelta.max.days) if text.startswith("-") else timedelta(days=timedelta.max.days)
     if text.endswith("infinity"):
         return longest
