@@ -12,7 +12,8 @@
 -- return, the limit does not leave a slot unused to wait for a busy worker.
 --
 -- This applies both to the limit as a whole and to each tenant's share of it. It applies only to a caller that keeps
--- polling, because any other caller may take an empty claim as the end of its work.
+-- polling, because any other caller may take an empty claim as the end of its work. The limit waits for such a caller
+-- as long as for an idle worker, even if it has taken a job of another kind.
 --
 -- Rejected: reserving a slot until the worker is back, which leaves the limit's capacity unused. Also rejected: keeping
 -- the worker free until the member has no more jobs, because a backlog under a low rate would then stop all the
