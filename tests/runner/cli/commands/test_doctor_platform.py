@@ -83,6 +83,17 @@ def test_obstacle_that_breaks_other_checks_is_still_named(platform, fresh_dsn):
         assert f"column mdm.{column} " in "".join(found_by("contract", fresh_dsn))
 
 
+@pytest.mark.parametrize("table", ["aa_tenant", "aa_principal"])
+def test_renamed_column_is_reported_beside_the_other_checks(platform, fresh_dsn, table):
+    platform.execute(f"alter table mdm.{table} rename column name to title")
+    for login in LOGINS[:2]:
+        code, out, log = run(make_conninfo(fresh_dsn, user=login), "doctor", "--json")
+        assert code == 1, log
+        found = {each["check"]: each["found"] for each in json.loads(out)}
+        assert f"column mdm.{table}.name (text) is missing" in found["contract"]
+        assert {"connection", "grants", "autovacuum", "failover"} <= found.keys()
+
+
 def test_doctor_and_migrate_warn_of_capitals_in_the_suppression_list(pg_server, platform, fresh_dsn):
     platform.execute("alter table mdm.aa_email_suppression drop constraint aa_email_suppression_address_check")
     insert = "insert into mdm.aa_email_suppression (tenant_id, address) values (%s, %s)"
