@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Jobs of kind {{ $labels.kind }} are due and no live runner serves the kind.'
-          runbook: 'Start one, or cancel jobs whose handler is gone: see docs/operate/alerts.md#jobswithoutrunner.'
+          runbook: 'Start one. If the handler was renamed or removed, see docs/operate/alerts.md#jobswithoutrunner.'
 
       - alert: RunnerVanished
         expr: max by (database) (mdm_jobs_warning_vanished_runner) > 0

@@ -52,7 +52,7 @@ stable
 parallel safe
 as $$
   select coalesce('Start one, or run "' || mdm._sql_job_command(p_job_kind) || '" every minute.',
-    'Start one, or cancel the jobs if their handler is gone: see docs/operate/alerts.md#jobswithoutrunner.');
+    'Start one. If the handler was renamed or removed, see docs/operate/deployment.md#rename-or-remove-a-handler.');
 $$;
 
 -- Returns the host and pid of a runner.

@@ -43,7 +43,7 @@ tests:
           - exp_labels: {severity: critical, kind: reindex}
             exp_annotations:
               summary: 'Jobs of kind reindex are due and no live runner serves the kind.'
-              runbook: 'Start one, or cancel jobs whose handler is gone: see docs/operate/alerts.md#jobswithoutrunner.'
+              runbook: 'Start one. If the handler was renamed or removed, see docs/operate/alerts.md#jobswithoutrunner.'
       - eval_time: 10m
         alertname: NoJobRunner
 
@@ -327,7 +327,7 @@ tests:
           - exp_labels: {severity: critical, database: south, kind: reindex}
             exp_annotations:
               summary: 'Jobs of kind reindex are due and no live runner serves the kind.'
-              runbook: 'Start one, or cancel jobs whose handler is gone: see docs/operate/alerts.md#jobswithoutrunner.'
+              runbook: 'Start one. If the handler was renamed or removed, see docs/operate/alerts.md#jobswithoutrunner.'
 
   - name: crashes, connections and schedules
     interval: 1m

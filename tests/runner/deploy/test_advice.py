@@ -1,4 +1,4 @@
-"""Doing what a deployment advises keeps the schedules running."""
+"""Doing what a deployment advises keeps the schedules and jobs running."""
 
 import logging
 import re
@@ -7,10 +7,11 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from factories.jobs import call, make_kind, refused, value
+from factories.jobs import call, claim, enqueue, make_kind, refused, value
 from factories.schedules import YEARLY
+from factories.waits import start_parent, wait
 from jobrunner import DeadJob, Jobs, PermanentError
-from jobrunner.deploy.registration import log_outcome, register
+from jobrunner.deploy.registration import Registered, log_outcome, register
 from runnerkit import drain
 
 
@@ -127,6 +128,67 @@ def test_renamed_periodic_handler_keeps_its_schedule(conn, deploy, next_runs, na
     call(conn, "drop_schedule", name=new)
     assert deploy(jobs) == {old: "unchanged"}
     assert next_runs(jobs) == [old]
+
+
+def plain(function, defaults=None, **settings):
+    jobs = Jobs(**defaults or {})
+    jobs.handler(**settings)(function)
+    return jobs
+
+
+@pytest.mark.parametrize("naming", [{}, {"prefix": "mail.", "dotted_names": True}], ids=str)
+def test_renamed_handler_keeps_the_jobs_of_both_its_names(conn, deploy, next_runs, naming):
+    [old] = deploy(plain(sweep, naming))
+    [new] = renamed = plain(tidy, naming)
+    assert deploy(renamed) == {new: "registered"}
+    for kind in old, new:
+        enqueue(conn, kind)
+    [old_name] = re.findall(r'add name="(.+?)" to its decorator', deploy(renamed)[old])
+
+    jobs = Jobs(**naming)
+    decorated = jobs.handler(name=old_name)(tidy)
+    [new_name] = re.findall(r'add name="(.+?)" to its decorator', deploy(jobs)[new])
+    jobs.handler(name=new_name)(decorated.__wrapped__)
+    assert deploy(jobs) == {old: "unchanged", new: "unchanged"}
+    assert next_runs(jobs) == [old, new]
+    assert deploy(plain(tidy, naming, name=old_name)) == {old: "unchanged"}
+
+
+@pytest.mark.parametrize("state", ["delayed", "waiting", "parked"])
+def test_jobs_without_a_handler_get_a_note_before_they_can_start(conn, deploy, caplog, state):
+    deploy(plain(sweep, name="parent"))
+    if state == "delayed":
+        enqueue(conn, "parent", available_at="2100-01-01")
+    elif state == "waiting":
+        wait(conn, start_parent(conn), {"signal": "review"})
+    else:
+        for _ in range(2):
+            enqueue(conn, "parent", lock_key="k")
+        claim(conn, "parent", limit=2)
+    note = deploy(plain(tidy))["parent"]
+    assert note == (
+        'its pending jobs have no handler here: if the handler was renamed or moved, add name="parent" to its'
+        " decorator: see docs/operate/deployment.md#rename-or-remove-a-handler"
+    )
+    with caplog.at_level(logging.INFO):
+        log_outcome(Registered("parent", note))
+    assert caplog.records[-1].levelno == logging.INFO
+    assert "parent" not in deploy(plain(tidy), known=["parent"])
+
+
+def test_note_on_jobs_fits_a_queue_and_spares_other_workers_kinds(conn, deploy):
+    deploy(plain(sweep, name="django.mail"))
+    enqueue(conn, "django.mail")
+    enqueue(conn, make_kind(conn, "in_node"))
+    outcomes = deploy(plain(tidy))
+    assert outcomes.keys() == {"tidy", "django.mail"}
+    assert "keep the old one until they have run" in outcomes["django.mail"]
+
+
+def test_kind_with_a_schedule_and_jobs_is_named_once(conn, dsn):
+    register(dsn, periodic(sweep))
+    enqueue(conn, "sweep")
+    assert [entry.kind for entry in register(dsn, plain(tidy))] == ["tidy", "sweep"]
 
 
 def test_one_dropped_schedule_is_restored_without_touching_other_overrides(conn, deploy, next_runs):
