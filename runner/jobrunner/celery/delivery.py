@@ -156,7 +156,7 @@ class Delivery:
         self._request.on_timeout(False, self.time_limit)
         return Ending(error=error, is_requeued=self._is_requeued)
 
-    def lose(self, cause: str = "its process ended while the task ran") -> Ending:
+    def lose(self) -> Ending:
         """Fail the task as if its prefork child had died. `retry_on_worker_lost` may send a retry instead."""
         request = self._request
         request.acknowledge()
@@ -165,7 +165,9 @@ class Delivery:
             self._resume(stored.get("result"))
             return Ending()
         try:
-            raise WorkerLostError(f"Worker exited prematurely: {cause}.")
+            raise WorkerLostError(
+                "Worker exited prematurely, or could not record how the task ended, as when its result backend is down."
+            )
         except WorkerLostError as error:
             task = self._task
             if self.acks_late and task.reject_on_worker_lost and not getattr(task, "retry_on_worker_lost", False):

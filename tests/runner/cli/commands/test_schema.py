@@ -31,6 +31,9 @@ def test_plain_owner_installs_and_registers_with_one_command(own_server, connect
     assert value(connect(dsn=dsn), "select mdm.enqueue_job('greet')") == 1
     code, out, err = run(dsn, "migrate", "--handlers", module, "--json")
     assert (code, json.loads(out)["kinds"], err) == (0, {"greet": "unchanged"}, "")
+    code, _, err = run(dsn, "migrate")
+    assert code == 0
+    assert err.startswith("leaving out the built-in kinds, because this installation has no roles")
 
 
 @pytest.mark.slow
