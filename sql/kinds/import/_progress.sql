@@ -29,3 +29,16 @@ begin
   perform mdm.save_step(p_job_id, p_lease_no, 'progress', v_progress);
 end
 $$;
+
+-- Saves the counts of an import that is done as the result of its job, which a workflow's wait returns.
+create or replace function mdm._save_import_result(p_job_id bigint, p_lease_no bigint, p_import_id uuid)
+returns void
+language plpgsql
+as $$
+begin
+  perform mdm.save_step(p_job_id, p_lease_no, 'result',
+    jsonb_build_object('rows_imported', i.rows_imported, 'rows_rejected', i.rows_rejected))
+  from mdm.aa_import i
+  where i.id = p_import_id;
+end
+$$;

@@ -22,5 +22,6 @@ end
 $$;
 
 comment on function mdm.submit_import(uuid) is
-  'Marks an upload as complete and returns the id of its bulk_import job; NULL if no such import is uploading. Uses '
-  'the caller''s table privileges. Errors: MJ003 the kind is disabled.';
+  'Marks an upload as complete and returns the id of its bulk_import job; NULL if no such import is uploading. The '
+  'job has the idempotency key import-<id>, by which a workflow can wait for it. Uses the caller''s table privileges. '
+  'Errors: MJ003 the kind is disabled.';

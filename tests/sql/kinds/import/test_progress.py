@@ -1,9 +1,9 @@
-"""An import reports its rows as the progress of its job."""
+"""An import reports its rows as the progress of its job, and its counts as the result."""
 
 import pytest
 
 from factories.entities import make_type
-from factories.jobs import call, fail, value
+from factories.jobs import call, enqueue, fail, value
 from factories.uploads import chunk, claimed_import, run_chunks, upload
 
 
@@ -48,3 +48,18 @@ def test_pass_over_corrected_rows_is_not_shown_as_complete_at_its_start(conn, im
     assert progress(conn, claimed) == {"done": 1, "total": 2, "note": "0 stored, 1 rejected"}
     run_chunks(conn, claimed)
     assert progress(conn, claimed) == {"done": 2, "total": 2, "note": "1 stored, 1 rejected"}
+
+
+def test_counts_are_the_result_of_the_job_and_of_a_second_one(conn, connect, tenant, import_id):
+    worker = connect(role="mdm_worker")
+    result = "select result from mdm.get_job(%s)"
+    first = claimed_import(worker)
+    for _ in range(2):
+        chunk(worker, first, 3)
+    assert value(conn, result, first["id"]) is None
+    run_chunks(worker, first, 3)
+    assert value(conn, result, first["id"]) == {"rows_imported": 4, "rows_rejected": 2}
+
+    second_id = enqueue(conn, "bulk_import", {"import_id": str(import_id)}, tenant_id=tenant)
+    run_chunks(worker, claimed_import(worker))
+    assert value(conn, result, second_id) == {"rows_imported": 4, "rows_rejected": 2}

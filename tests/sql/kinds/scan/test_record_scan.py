@@ -35,6 +35,19 @@ def give_up(conn: Connection, claimed: Row, error: str = "broken", **more: Any) 
     return bool(row["fail_scan"])
 
 
+@pytest.mark.parametrize(
+    ("found", "key", "result"), [(None, "a.txt", "clean"), ("Eicar", "a.txt", "infected"), (None, "replaced.txt", None)]
+)
+def test_verdict_is_the_result_of_each_job_that_records_it(conn, connect, tenant, found, key, result):
+    attachment_id = attach(conn, tenant, "a.txt", 3)
+    enqueue(conn, "virus_scan", {"attachment_id": str(attachment_id)}, tenant_id=tenant)
+    worker = connect(role="mdm_worker")
+    for _ in range(2):
+        claimed = claim_one(worker, "virus_scan")
+        record(worker, claimed, found, key)
+        assert value(conn, "select result from mdm.get_job(%s)", claimed["id"]) == result
+
+
 def test_commit_of_an_upload_enqueues_in_its_transaction(conn: Connection, tenant: UUID) -> None:
     with pytest.raises(RuntimeError), conn.transaction():
         attach(conn, tenant, "a.txt", 3)
