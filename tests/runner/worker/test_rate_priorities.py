@@ -36,6 +36,9 @@ class Queue:
         for _ in range(count):
             heapq.heappush(self.pending, (self.now, priority, self.now))
 
+    def cancel(self, priority):
+        self.pending = sorted(each for each in self.pending if each[1] != priority)
+
     def run(self, seconds):
         end = self.now + seconds
         while self.now < end:
@@ -88,6 +91,20 @@ def test_less_urgent_job_is_not_claimed_again_and_again_beside_a_backlog():
     queue.run(150)
     assert queue.waits[NEWSLETTER]
     assert queue.postponements[NEWSLETTER] <= 2
+
+
+@pytest.mark.parametrize("limit", ["tenant", "cap"])
+@pytest.mark.parametrize(("rps", "burst"), [(2, 5), (10, 1), (1, 100)])
+@pytest.mark.parametrize("priority", [ORDINARY, NEWSLETTER])
+def test_cancelled_backlog_does_not_hold_up_later_jobs(limit, rps, burst, priority):
+    queue = Queue(rps, burst, limit)
+    queue.enqueue(ORDINARY, 1000)
+    queue.run(5)
+    queue.cancel(ORDINARY)
+    queue.run(1 + 2.5 / rps)
+    queue.enqueue(priority, 50)
+    queue.run(2 + 1.1 * 50 / rps)
+    assert queue.pending == []
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["ever less urgent", "ever more urgent"])
