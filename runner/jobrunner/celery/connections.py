@@ -18,7 +18,7 @@ import psycopg
 from jobrunner.celery.current import Phase, current_run
 from jobrunner.client.default import DefaultConnection
 from jobrunner.client.dropped_role import has_dropped_role, suggests_dropped_role
-from jobrunner.client.server_error import TRANSIENT, server_error
+from jobrunner.client.server_error import server_error
 from jobrunner.db.connect import Target, connect, detect
 from jobrunner.db.connect_failures import RoleDropped
 from jobrunner.db.dsn import FUNCTION_VARIABLE
@@ -263,8 +263,8 @@ def is_outage(error: BaseException) -> bool:
     django = sys.modules.get("django.db.utils")
     if django is None or not isinstance(error, django.OperationalError | django.InterfaceError):
         return False
-    sqlstate = server_error(error).sqlstate
-    return not sqlstate or sqlstate.startswith(TRANSIENT)
+    cause = server_error(error)
+    return not cause.sqlstate or cause.is_transient
 
 
 def django_transaction() -> Any:

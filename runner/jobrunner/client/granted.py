@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, LiteralString
 
-from jobrunner.client.default import advise_migration
+from jobrunner.client.default import add_remedy
 from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import on_error, query
 
@@ -49,4 +49,4 @@ def _explain(grant: str, error: Exception) -> None:
         raise PermissionError(
             f"{found.message}: the login needs mdm_producer, and this grant from the installer: {grant}"
         ) from error
-    advise_migration(error)
+    add_remedy(error)

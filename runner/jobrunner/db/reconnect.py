@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 
 import psycopg
 
-from jobrunner.client.server_error import TRANSIENT
-from jobrunner.db.call import INCOMPLETE_REMEDY, first_line, is_schema_incomplete
+from jobrunner.client.server_error import server_error
+from jobrunner.db.call import INCOMPLETE_REMEDY, READ_ONLY_REMEDY, first_line, is_schema_incomplete
 from jobrunner.db.connect_failures import DsnError, is_login_refused, is_server_full
 from jobrunner.logs import event
 
@@ -36,7 +36,7 @@ def is_transient(error: psycopg.Error) -> bool:
     """Return whether a retry may succeed. No SQLSTATE means a broken connection, or a value that psycopg refused."""
     if error.sqlstate is None:
         return not isinstance(error, psycopg.DataError | psycopg.ProgrammingError)
-    return error.sqlstate.startswith(TRANSIENT) or error.diag.source_function in LOADING
+    return server_error(error).is_transient or error.diag.source_function in LOADING
 
 
 def interrupted_call(error: psycopg.Error) -> str | None:
@@ -88,9 +88,8 @@ class OutageTracker:
             if self._start_log_interval(first_line(error)):
                 event(logging.ERROR, "schema_incomplete", error=first_line(error), remedy=INCOMPLETE_REMEDY)
             return
-        cause = re.sub(r"\d+", "", first_line(error))
-        if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):  # its message differs for each statement
-            cause = "read-only"
+        remedy = READ_ONLY_REMEDY if server_error(error).is_read_only else None
+        cause = remedy or re.sub(r"\d+", "", first_line(error))  # a standby's message differs for each statement
         with self._lock:
             self._down_since = self._down_since or monotonic()
             self.login_refused = self.login_refused or is_login_refused(error)
@@ -102,7 +101,7 @@ class OutageTracker:
                 self._causes.add(cause)
         if is_new:
             level = logging.WARNING if is_transient(error) and not is_login_refused(error) else logging.ERROR
-            event(level, "database_lost", error=first_line(error), sqlstate=error.sqlstate)
+            event(level, "database_lost", error=first_line(error), sqlstate=error.sqlstate, remedy=remedy)
 
     def _start_log_interval(self, subject: str) -> bool:
         """Return whether a line about this subject is due, and if so note that it is logged now."""

@@ -11,6 +11,7 @@ import psycopg
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import compile_path
 
+from jobrunner.client.server_error import server_error
 from jobrunner.db.call import explain, first_line
 from jobrunner.errors import JobrunnerError
 from jobrunner.logs import event
@@ -109,7 +110,8 @@ def failure(visit: Visit, error: Exception, login: Login | None = None) -> Respo
     status = next((status for part, status in STATUSES.items() if state.startswith(part)), 503)
     if status == 503:
         event(logging.WARNING, "database_lost", error=first_line(error), sqlstate=error.sqlstate)
-        return trouble(visit, status, f"The database is unavailable: {first_line(error)}", login)
+        reason = explain(error) if server_error(error).is_read_only else first_line(error)
+        return trouble(visit, status, f"The database is unavailable: {reason}", login)
     role = "mdm_admin" if visit.is_action else "mdm_monitor"
     remedies = {"42501": f"ask an administrator to grant {role} to this login"}
     return trouble(visit, status, SLOW.get(state) or explain(error, remedies), login)
