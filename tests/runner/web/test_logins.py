@@ -1,0 +1,51 @@
+"""What a login of the dashboard can do with its session, and when none can be opened."""
+
+from contextlib import closing
+
+import psycopg
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from browser import ADMIN, PASSWORD, Browser
+from factories.jobs import enqueue, status
+from jobrunner.db.call import Call, function_call, value
+from jobrunner.errors import UsageError
+from jobrunner.web import logins
+from jobrunner.web.logins import Logins
+
+
+@pytest.fixture
+def login(guarded, conn):
+    everybody = Logins(make_conninfo(guarded.dsn(), target_session_attrs="read-write"))
+    with closing(everybody.find(everybody.open(ADMIN, PASSWORD))) as found:
+        yield found
+
+
+def test_read_has_a_timeout_and_cannot_write(login, conn):
+    job_id = enqueue(conn)
+    assert login.ask(Call("show statement_timeout", value)) == "3s"
+    with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+        login.ask(function_call("stop_job", value, job_id=job_id))
+    assert status(conn, job_id) == "pending"
+
+
+def test_read_survives_an_upgrade_that_changes_its_result(login, conn):
+    call = Call("select * from public.changing", list)
+    conn.execute("create view public.changing as select 1 as a; grant select on public.changing to public")
+    assert login.ask(call) == [(1,)]
+    conn.execute("create or replace view public.changing as select 1 as a, 2 as b")
+    assert login.ask(call) == [(1, 2)]
+
+
+@pytest.mark.parametrize(("user", "password"), [("postgres\0", "any"), ("postgres", "any\0")])
+def test_nul_in_a_name_or_password_is_refused(guarded, user, password):
+    with pytest.raises(UsageError, match="Enter the name and password"):
+        Logins(guarded.dsn()).open(user, password)
+
+
+def test_login_page_says_that_libpq_is_too_old(dashboard, monkeypatch):
+    monkeypatch.setattr(logins.pq, "version", lambda: 150_014)
+    monkeypatch.setattr("jobrunner.web.app.REFUSED_SECONDS", 0)
+    page = Browser(dashboard).post("/login", user=ADMIN, password=PASSWORD).text
+    assert "Nobody can log in: libpq 15" in page
+    assert "Install libpq 16 or newer" in page
