@@ -6,7 +6,7 @@ from psycopg.conninfo import make_conninfo
 from factories.entities import add_entities, make_type
 from factories.jobs import enqueue, make_job, make_tenant, status, value
 from incli import run
-from installed import bind_to_tenant, dump
+from installed import bind_to_tenant, dump, hand_to_plain_owner
 from jobrunner import schema
 from jobrunner.errors import JobrunnerError
 from runnerkit import eventually
@@ -67,6 +67,47 @@ def test_names_what_depends_on_us_and_removes_nothing(fresh_dsn, connect):
     with pytest.raises(JobrunnerError, match="column state of table orders"):
         schema.uninstall(fresh_dsn)
     assert status(conn, enqueue(conn)) == "pending"
+
+
+@pytest.mark.slow
+def test_names_all_obstacles_at_once_and_advises_cancelling_last(own_server, connect):
+    superuser = own_server.dsn()
+    installer = hand_to_plain_owner(superuser, "installer", "createrole")
+    schema.migrate(installer)
+    schema.migrate(superuser)  # adds the event triggers, as `doctor` advises
+    conn = connect(dsn=installer)
+    conn.execute(
+        """create table public.upload (state mdm.job_status, job_id bigint references mdm.aa_job);
+           create trigger scan after update on public.upload for each row execute function mdm.enqueue_virus_scan();
+           create view public.dead as select * from mdm.v_job_dlq;
+           create function public.hook(mdm.aa_job) returns int return 1"""
+    )
+    job_id = enqueue(conn)
+
+    code, _, message = run(installer, "uninstall")
+    assert code == 1
+    assert [line.split(": ")[0].strip(" -") for line in message.splitlines()[1:]] == [
+        "this login may not drop event trigger mdm_refuse_other_ddl, event trigger mdm_refuse_other_tables",
+        "column state of table upload depends on type mdm.job_status",
+        "constraint upload_job_id_fkey on table upload depends on index mdm.aa_job_pkey",
+        "function hook(mdm.aa_job) depends on type mdm.aa_job",
+        "trigger scan on table upload depends on function mdm.enqueue_virus_scan()",
+        "view dead depends on view mdm.v_job_dlq",
+        "jobs are open (1 pending)",
+    ]
+    assert "or as a superuser" in message
+    assert "cancel" not in message
+    assert "login that installed" not in message
+
+    conn.execute("drop table public.upload; drop view public.dead; drop function public.hook")
+    assert "cancel" not in run(installer, "uninstall")[2]
+    assert "jobs cancel" in run(superuser, "uninstall")[2]
+    conn.execute("select mdm.cancel_job(%s)", [job_id])
+    with conn.transaction(force_rollback=True):  # the manual's way without Python needs no superuser
+        conn.execute("drop schema if exists mdm cascade")
+        assert value(conn, "select count(*) from pg_event_trigger") == 0
+    assert run(superuser, "uninstall", "--yes")[0] == 0
+    assert value(conn, "select to_regnamespace('mdm')") is None
 
 
 @pytest.mark.slow
