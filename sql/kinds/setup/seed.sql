@@ -11,3 +11,15 @@ begin
   join mdm.aa_job_kind k on k.job_kind = l.name;
 end
 $check$;
+
+-- The email log outlives an uninstall, and a platform's may name jobs of its own. A new job with such an ID would take
+-- its mail for sent, so our IDs continue after them.
+do $ids$
+begin
+  if not current_setting('mdm.has_kinds')::boolean then
+    perform setval('mdm.aa_job_id_seq', max(l.job_id))
+    from mdm.aa_email_log l
+    having max(l.job_id) >= (select s.last_value from mdm.aa_job_id_seq s);
+  end if;
+end
+$ids$;
