@@ -8,7 +8,7 @@ create type entity_status as enum ('draft', 'active', 'inactive', 'archived');
 create type outbox_status as enum ('pending', 'dispatched', 'failed', 'skipped');
 create type principal_type as enum ('user', 'service_account', 'role', 'group');
 create type job_kind as enum ('email_send', 'bulk_import', 'reindex', 'outbox_dispatch', 'cleanup_jobs', 'virus_scan',
-  'index_sync', 'gin_backfill');
+  'index_sync', 'gin_backfill', 'export');
 create type delete_policy as enum ('restrict', 'detach', 'cascade', 'archive_only');
 create type acl_scope as enum ('global', 'tenant', 'entity_type', 'entity', 'relation_type');
 create type permission_effect as enum ('allow', 'deny');
@@ -187,6 +187,7 @@ create table aa_webhook_endpoint (
 
 grant usage on schema mdm to platform_app;
 grant select, insert, update on all tables in schema mdm to platform_app;
+alter default privileges in schema mdm grant select, insert, update, delete on tables to platform_app;
 
 do $$
 declare

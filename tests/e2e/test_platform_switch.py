@@ -1,0 +1,298 @@
+"""A platform switches to the jobs, goes back and switches again, with the files that it takes from the guide."""
+
+import re
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import psycopg
+import pytest
+
+from devkit.demo.hooks import answer
+from doclogins import INSTALLER
+from hostplatform.database import NORD, CommandError, running_platform
+from hostplatform.manual import ADOPTION, PREPARE, ROLES, SWITCH, Files, go_back, guide, recipes, search_vectors
+from jobrunner.kinds import HANDLERS
+from runnerkit import eventually, run
+
+ASIDE, MIGRATE, CONNECT = SWITCH
+OLD_OPEN_JOBS = "select job_kind::text from mdm.aa_job where status in ('pending', 'running') order by 1"
+# What the guide says stays after going back.
+STAND_INS = "aa_import|jobs_import_row|jobs_outbox_event"
+STAYS = (
+    r"^CREATE TYPE mdm\.audit_action ",
+    r"^CREATE INDEX ix_entity_attribute|^COMMENT ON INDEX mdm\.ix_entity_attribute",
+    rf"\bmdm\.({STAND_INS})\b|^GRANT \w+ ON SEQUENCE mdm\.aa_outbox_event_id_seq",
+    r"^GRANT .* TO mdm_\w+$",
+)
+
+
+@pytest.fixture
+def platform(tmp_path):
+    with running_platform(tmp_path) as platform:
+        platform.follow(ROLES)
+        yield platform
+
+
+def strict_files():
+    """Return what the platform of strict.sql takes from the guide and the recipes."""
+    extras = recipes(
+        "The entity's key",
+        "An audit log with another name",
+        "A view for the endpoints",
+        "Import tables that do not fit",
+    )
+    files = Files([*guide("Adopt again"), *search_vectors(), *ADOPTION, *guide("Go back"), *extras])
+    files.leave_out("connect.sql", "trigger aa_import_bulk_import")
+    [own_kinds] = recipes("Your own kinds")
+    files.replace("connect.sql", "do $$ begin", own_kinds.text + "do $$ begin")
+    return files
+
+
+def mail(subject):
+    return f"jsonb_build_object('to', array['ada@example.org'], 'subject', '{subject}', 'text', 'Hallo')"
+
+
+def old_code_writes(platform, name):
+    platform.execute(
+        platform.app_dsn(),
+        f"insert into mdm.aa_job (tenant_id, job_kind, payload) values ({NORD}, 'email_send', {mail(name)})",
+        f"insert into mdm.aa_outbox_event (tenant_id, event_type) values ({NORD}, '{name}')",
+        f"""insert into mdm.ddm_entity (tenant_id, entity_type_id, code, attributes)
+            values ({NORD}, md5('city')::uuid, '{name}', '{{}}')""",
+        "select from mdm.v_job_dlq, mdm.aa_import_row",
+    )
+
+
+def new_code_writes(platform, name):
+    platform.execute(
+        platform.app_dsn(),
+        f"select mdm.enqueue_email({NORD}, {mail(name)})",
+        f"insert into mdm.platform_outbox_event (tenant_id, event_type) values ({NORD}, '{name}')",
+        f"insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes) values ({NORD}, 'good', 4)",
+    )
+
+
+def old_workers_deliver(platform, name):
+    """Complete the old mail job and the event of this name, and return how many of each were waiting."""
+    sent = platform.conn.execute(f"""update mdm.aa_job set status = 'done'
+        where status = 'pending' and payload ->> 'subject' = '{name}'""")
+    posted = platform.conn.execute(f"""update mdm.aa_outbox_event set status = 'dispatched'
+        where status = 'pending' and event_type = '{name}'""")
+    return sent.rowcount, posted.rowcount
+
+
+def upload(platform, key):
+    (platform.folder / "cities.csv").write_text(f"code,name\n{key},Hamburg\n")
+    arguments = ("import", str(platform.folder / "cities.csv"), "--tenant", "Nord", "--type", "city", "--key", "code")
+    code, _, log = run(platform.app_dsn(), *arguments)
+    assert code == 0, log
+
+
+def assert_schema_is_as_prepared(platform, prepared):
+    dump = platform.schema_dump()
+    assert [each for each in prepared - dump if not re.search(STAYS[0], each)] == []
+    assert [each for each in dump - prepared if not any(re.search(stays, each, re.DOTALL) for stays in STAYS)] == []
+    platform.shell('pg_dump "$PLATFORM_DSN" --enable-row-security')
+
+
+def failed_switch_can_be_taken_back(platform, files, prepared):
+    platform.shell(ASIDE)
+    go_back(platform, files, is_installed=False)
+    assert platform.schema_dump() == prepared
+    waiting = platform.column(OLD_OPEN_JOBS)
+
+    platform.shell(ASIDE)
+    platform.shell(MIGRATE)
+    hidden = "create policy hidden on mdm.platform_aa_job as restrictive using (false)"
+    invalid = f"insert into mdm.platform_aa_job (tenant_id, job_kind) values ({NORD}, 'email_send')"
+    for obstacle, message in (
+        (hidden, "the restrictive policy hidden hides rows"),
+        (invalid, "needs 1 to 100 recipients"),
+        (invalid.replace("email_send", "bulk_import"), "still has open imports"),
+    ):
+        platform.conn.execute(obstacle)
+        with pytest.raises(CommandError, match=message):
+            platform.shell(CONNECT)
+        platform.conn.execute(f"""
+            drop policy if exists hidden on mdm.platform_aa_job;
+            delete from mdm.platform_aa_job where tenant_id = {NORD} and payload = '{{}}'""")
+    go_back(platform, files)
+    assert platform.column(OLD_OPEN_JOBS) == waiting
+    assert_schema_is_as_prepared(platform, prepared)
+
+
+def switch_again(platform, files):
+    platform.shell(ASIDE)
+    platform.psql(INSTALLER, files.texts["again.sql"])
+    platform.shell(MIGRATE)
+    platform.shell(CONNECT)
+
+
+def all_kinds_run(platform, key):
+    upload(platform, key)
+    platform.execute(
+        platform.app_dsn(),
+        "select mdm.enqueue_job('cleanup_jobs')",
+        f"select mdm.request_reindex({NORD})",
+        "update mdm.ddm_entity_type set is_external_source_target = not is_external_source_target",
+    )
+    platform.drain()
+    assert platform.unfinished() == [{"job_kind": "export", "status": "pending", "last_error": None}]
+    assert set(platform.column("select job_kind from mdm.aa_job where status = 'done'")) == set(HANDLERS)
+    assert set(platform.column("select virus_scan_status::text from mdm.ddm_attachment")) == {"clean"}
+    assert platform.column(f"select code from mdm.ddm_entity where entity_key = '{key}'") == [key]
+    assert platform.column("select count(*) from mdm.ddm_entity where entity_key is distinct from code") == [0]
+    platform.assert_healthy()
+
+
+def application_cannot_use_what_was_made_for_the_jobs(platform):
+    for statement in (
+        "delete from mdm.aa_audit_log",
+        "select secret from mdm.aa_webhook_endpoint",
+        "select from mdm.aa_email_suppression",
+        "select from mdm.aa_webhook_delivery",
+        "select from mdm.aa_outbox_event",
+    ):
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            platform.execute(platform.app_dsn(), statement)
+
+
+def platform_can_recreate_triggers_and_replace_its_functions(platform):
+    [triggers] = guide("Add the triggers")
+    functions = """select pg_get_functiondef(oid) from pg_proc
+        where proname in ('feed_outbox', 'report_dispatch', 'weighted_vector', 'copy_entity_key')"""
+    definitions = platform.column(functions)
+    assert len(definitions) == 4
+    platform.execute(platform.dsn("platform"), *definitions, *triggers.text.split("\n\n")[-3:])
+
+
+def test_platform_switches_goes_back_and_switches_again(platform):
+    platform.load("strict.sql")
+    files = strict_files()
+    with platform.copy("rehearsal") as rehearsal:
+        files.rehearse(rehearsal)
+
+    versions = platform.column("select count(*) from mdm.ddm_entity_version")
+    platform.shell(PREPARE)
+    assert platform.column("select count(*) from mdm.ddm_entity_version") == versions
+    prepared = platform.schema_dump()
+    old_code_writes(platform, "prepared")
+    failed_switch_can_be_taken_back(platform, files, prepared)
+
+    switch_again(platform, files)
+    platform.add_operators()
+    application_cannot_use_what_was_made_for_the_jobs(platform)
+    platform_can_recreate_triggers_and_replace_its_functions(platform)
+    new_code_writes(platform, "switched")
+    all_kinds_run(platform, "ham")
+
+    platform.consumer.answers["/ok"] = answer(500)
+    new_code_writes(platform, "handed back")
+    platform.drain("outbox_dispatch")
+    del platform.consumer.answers["/ok"]
+    platform.consumer.received.pop()
+    new_code_writes(platform, "handed back and forth")
+    platform.execute(platform.app_dsn(), "update mdm.ddm_entity_type_attribute set sortable = attribute_key = 'area'")
+    upload(platform, "kie")
+    with pytest.raises(CommandError, match="let the imports finish"):
+        go_back(platform, files)
+    platform.drain("bulk_import")
+    go_back(platform, files)
+    assert_schema_is_as_prepared(platform, prepared)
+    waiting = Counter(platform.column(OLD_OPEN_JOBS))
+    del waiting["outbox_dispatch"]
+    assert waiting == {"email_send": 2, "virus_scan": 2, "index_sync": 1, "export": 1}
+    assert platform.column("select count(*) from mdm.ddm_attachment where virus_scan_status = 'pending'") == [2]
+    assert old_workers_deliver(platform, "handed back") == (1, 1)
+    old_code_writes(platform, "gone back")
+
+    switch_again(platform, files)
+    new_code_writes(platform, "switched again")
+    all_kinds_run(platform, "bre")
+    assert platform.column("select index_status::text from mdm.ddm_entity_type_attribute where sortable") == ["active"]
+    once = ["was pending", "prepared", "switched", "handed back and forth", "gone back", "switched again"]
+    assert platform.subjects() == sorted([*once, "was running"])
+    assert sorted(each.body["type"] for each in platform.consumer.received) == sorted(once)
+    assert platform.column("select event_type from mdm.platform_outbox_event where status = 'pending'") == []
+
+
+def test_key_is_not_copied_while_a_forced_policy_hides_entities(platform):
+    platform.load("strict.sql")
+    platform.conn.execute("alter table mdm.ddm_entity force row level security")
+    platform.follow(guide("Keep a reindex out of your history"))
+    [block] = recipes("The entity's key")
+    with pytest.raises(CommandError, match="a policy hides entities"):
+        platform.psql("platform", block.text)
+    platform.psql(platform.server.user, block.text[block.text.index("do $$") :])
+    assert platform.column("select entity_key from mdm.ddm_entity") == ["ber"]
+
+
+def test_trigger_fills_a_mandatory_column_of_the_audit_log(platform):
+    platform.execute(platform.dsn("platform"), "create table mdm.aa_audit_log (target_table text not null)")
+    platform.follow(recipes("Mandatory columns"))
+    platform.execute(
+        platform.app_dsn(),
+        "insert into mdm.aa_audit_log (object_type) values ('job')",
+        "insert into mdm.aa_audit_log (target_table) values ('ddm_entity')",
+    )
+    assert platform.column("select target_table from mdm.aa_audit_log") == ["job", "ddm_entity"]
+
+
+@contextmanager
+def traffic(platform):
+    """Let writers lock the platform's tables in opposite orders. Any error of theirs fails the test."""
+    statements = [
+        f"insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes) values ({NORD}, 'good', 4)",
+        "update mdm.ddm_entity_type_attribute set required = required where false",
+        "update mdm.ddm_entity_type set on_delete = on_delete where false",
+        "update mdm.ddm_entity set attributes = attributes where false",
+        f"insert into mdm.aa_outbox_event (tenant_id, event_type) values ({NORD}, 'traffic')",
+    ]
+    dsn = platform.app_dsn()
+    stopped = threading.Event()
+
+    def write(ordered):
+        with psycopg.connect(dsn, autocommit=True) as conn:
+            while not stopped.is_set():
+                with conn.transaction():
+                    for statement in ordered:
+                        conn.execute(statement)
+                        stopped.wait(0.02)
+
+    with ThreadPoolExecutor() as pool:
+        writers = [pool.submit(write, ordered) for ordered in (statements, statements[::-1])]
+        try:
+            yield
+        finally:
+            stopped.set()
+            for writer in writers:
+                writer.result()
+
+
+def test_platform_with_nothing_to_rename_keeps_running(platform):
+    platform.load("fitting.sql")
+    steps = [
+        block
+        for block in ADOPTION
+        if block not in guide("Set your own tables aside", "Feed the outbox", "Move your jobs")
+    ]
+    files = Files([*steps, *recipes("An outbox like ours", "An audit log with another name")])
+    files.leave_out("prepare.sql", r"on mdm\.aa_job|on mdm\.aa_outbox_event")
+    with platform.copy("rehearsal") as rehearsal:
+        files.rehearse(rehearsal)
+
+    uploads = "select count(*) from mdm.ddm_attachment"
+    with traffic(platform):
+        for command in PREPARE, MIGRATE, *[CONNECT.replace("--single-transaction", "")] * 2:
+            platform.shell(command)
+            before = platform.column(uploads)
+            eventually(lambda before=before: platform.column(uploads) > before)
+    platform.add_operators()
+    platform.execute(platform.app_dsn(), f"select mdm.enqueue_email({NORD}, {mail('new')})")
+    platform.drain()
+    assert platform.unfinished() == []
+    assert platform.subjects() == ["new"]
+    assert set(platform.column("select virus_scan_status::text from mdm.ddm_attachment")) == {"clean"}
+    assert [len(platform.consumer.received)] == platform.column("select count(*) from mdm.aa_outbox_event")

@@ -1,0 +1,66 @@
+"""A platform that has followed the guide of 0.15.0, whose installer is no member of the platform's owner."""
+
+import psycopg
+import pytest
+
+from doclogins import INSTALLER
+from docpages import blocks
+from hostplatform.database import NORD, running_platform
+from hostplatform.manual import Files, go_back, guide, recipes, statements_of
+from jobrunner import schema
+from releases.versions import execute, printed_by
+from servers.cluster import ROOT
+
+COMMIT = "2abb2684"
+
+
+def follow_earlier_guide(platform):
+    installation = printed_by(COMMIT)
+    page = platform.folder / "guide.md"
+    page.write_text(execute("git", "-C", ROOT, "show", f"{COMMIT}:docs/built-in-jobs/platform-tables.md"), "utf-8")
+    platform.conn.execute(f"create role {INSTALLER} login createrole; alter database mdm owner to {INSTALLER}")
+    platform.set_passwords()
+    for block in blocks(page)[:-1]:  # the last one prepares to uninstall
+        if "migrate --check" in block.text:
+            with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState) as raised:
+                platform.execute(platform.dsn(INSTALLER), installation)
+            for statement in statements_of(raised.value):
+                login = INSTALLER if statement.startswith("create role") else "platform"
+                platform.execute(platform.dsn(login), statement)
+            platform.execute(platform.dsn(INSTALLER), installation)
+        elif block.language == "sql":
+            platform.follow([block])
+    platform.conn.execute("create role runner login in role mdm_worker; grant mdm_producer to platform_app")
+    platform.add_operators()
+
+
+def test_platform_upgrades_without_a_new_step_and_can_go_back(tmp_path):
+    with running_platform(tmp_path) as platform:
+        follow_earlier_guide(platform)
+        schema.migrate(platform.dsn(INSTALLER))
+        platform.execute(
+            platform.app_dsn(),
+            f"insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes) values ({NORD}, 'good', 4)",
+            f"insert into mdm.platform_outbox_event (tenant_id, event_type) values ({NORD}, 'new')",
+            "update mdm.ddm_entity_type_attribute set sortable = true where attribute_key = 'population'",
+        )
+        platform.drain()
+        assert [each["status"] for each in platform.unfinished()] == ["dlq", "failed"]  # as they were moved
+        assert platform.subjects() == ["was pending", "was running"]
+        assert sorted(each.body["type"] for each in platform.consumer.received) == ["new", "was pending"]
+        assert platform.column("select index_status::text from mdm.ddm_entity_type_attribute where sortable") == [
+            "active"
+        ]
+        platform.assert_healthy()
+
+        # Its trigger has no argument, so a file that is moved keeps its verdict.
+        platform.execute(platform.app_dsn(), "update mdm.ddm_attachment set storage_key = 'moved'")
+        assert platform.column("select virus_scan_status::text from mdm.ddm_attachment") == ["clean"]
+
+        platform.execute(platform.app_dsn(), f"select mdm.send_email({NORD}, '{{bob@example.org}}', 'unsent', 'Hallo')")
+        platform.follow(recipes("Adopted before 0.16.0"))
+        files = Files(guide("Go back"))
+        files.leave_out("restore.sql", r"mdm\.aa_email_log")
+        go_back(platform, files)
+        mails = "select payload ->> 'subject', status::text from mdm.aa_job where status <> 'done' order by 1"
+        assert platform.conn.execute(mails).fetchall() == [("unsent", "pending"), ("was dlq", "dlq")]
