@@ -94,16 +94,17 @@ def test_less_urgent_job_is_not_claimed_again_and_again_beside_a_backlog():
 
 
 @pytest.mark.parametrize("limit", ["tenant", "cap"])
-@pytest.mark.parametrize(("rps", "burst"), [(2, 5), (10, 1), (1, 100)])
-@pytest.mark.parametrize("priority", [ORDINARY, NEWSLETTER])
-def test_cancelled_backlog_does_not_hold_up_later_jobs(limit, rps, burst, priority):
+@pytest.mark.parametrize(("rps", "burst"), [(2, 5), (10, 1), (1, 100), (1 / 60, 2)])
+@pytest.mark.parametrize(("priority", "is_at_once"), [(ORDINARY, False), (NEWSLETTER, False), (NEWSLETTER, True)])
+def test_cancelled_backlog_does_not_hold_up_later_jobs(limit, rps, burst, priority, is_at_once):
     queue = Queue(rps, burst, limit)
     queue.enqueue(ORDINARY, 1000)
     queue.run(5)
     queue.cancel(ORDINARY)
-    queue.run(1 + 2.5 / rps)
-    queue.enqueue(priority, 50)
-    queue.run(2 + 1.1 * 50 / rps)
+    queue.run(0 if is_at_once else 1 + 2.5 / rps)
+    count = min(50, round(600 * rps))  # few enough for the horizon
+    queue.enqueue(priority, count)
+    queue.run(3 + 1.1 * count / rps)
     assert queue.pending == []
 
 
