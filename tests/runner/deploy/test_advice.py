@@ -185,6 +185,12 @@ def test_note_on_jobs_fits_a_queue_and_spares_other_workers_kinds(conn, deploy):
     assert "keep the old one until they have run" in outcomes["django.mail"]
 
 
+@pytest.mark.slow
+def test_login_that_may_not_count_jobs_still_registers(fresh_dsn, connect):
+    connect(dsn=fresh_dsn).execute("revoke execute on function mdm.count_jobs from mdm_admin")
+    assert dict(register(make_conninfo(fresh_dsn, user="test_mdm_admin"), plain(tidy))) == {"tidy": "registered"}
+
+
 def test_kind_with_a_schedule_and_jobs_is_named_once(conn, dsn):
     register(dsn, periodic(sweep))
     enqueue(conn, "sweep")
