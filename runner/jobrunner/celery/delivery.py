@@ -32,6 +32,8 @@ CALLING_TASKS: Final = ("celery.map", "celery.starmap")  # the other built-in ta
 
 _RECEIVED_LOGGER: Final = logging.getLogger("celery.worker.strategy")
 
+UNRECORDED: Final = "its process ended while the task ran, or the outcome could not be stored in the result backend"
+
 
 class Observer(Protocol):
     """Surrounds the stages of the task that is running in this context. Other tasks may pass through them too."""
@@ -156,7 +158,7 @@ class Delivery:
         self._request.on_timeout(False, self.time_limit)
         return Ending(error=error, is_requeued=self._is_requeued)
 
-    def lose(self) -> Ending:
+    def lose(self, cause: str = UNRECORDED) -> Ending:
         """Fail the task as if its prefork child had died. `retry_on_worker_lost` may send a retry instead."""
         request = self._request
         request.acknowledge()
@@ -165,9 +167,7 @@ class Delivery:
             self._resume(stored.get("result"))
             return Ending()
         try:
-            raise WorkerLostError(
-                "Worker exited prematurely, or could not record how the task ended, as when its result backend is down."
-            )
+            raise WorkerLostError(f"Worker exited prematurely: {cause}.")
         except WorkerLostError as error:
             task = self._task
             if self.acks_late and task.reject_on_worker_lost and not getattr(task, "retry_on_worker_lost", False):
