@@ -16,7 +16,7 @@ $check$;
 -- its mail for sent, so our IDs continue after them.
 do $ids$
 begin
-  if not current_setting('mdm.has_kinds')::boolean then
+  if current_setting('mdm.has_kinds', true) = 'false' then  -- unset if this file is run outside an installation
     perform setval('mdm.aa_job_id_seq', max(l.job_id))
     from mdm.aa_email_log l
     having max(l.job_id) >= (select s.last_value from mdm.aa_job_id_seq s);
