@@ -1,4 +1,4 @@
-"""Decodes the escape sequences in an error's text, as mdm._readings does, so that a secret is found in any spelling."""
+"""Decodes the escapes in an error's text, as mdm._text_readings does, so that a secret is found in any spelling."""
 
 from __future__ import annotations
 
