@@ -3,8 +3,11 @@
 -- Programs escape a value in too many ways to list: each JSON or URL encoder has its own set of safe characters. So the
 -- text is decoded instead, and the values are looked up in each reading of it. A match is a range of positions in the
 -- original text. Nothing is replaced until all are known, because a replacement would break an overlapping match.
+--
+-- A regular expression for all spellings of a value would need no decoding. But compiling one for each value costs as
+-- much in a short error, and far more for a long value or for thousands of them.
 
--- Returns the character that an escape sequence of JSON, Python or a URL stands for.
+-- Returns the character that an escape sequence of JSON, Python or a URL stands for, or those of a run of long ones.
 create or replace function mdm._unescape(p_escape text)
 returns text
 language sql
@@ -12,38 +15,42 @@ stable
 parallel safe
 as $$
   select case
-    when length(p_escape) = 2 then translate(right(p_escape, 1), 'bfnrt', e'\b\f\n\r\t')
-    when length(p_escape) = 4 then unistr('\00' || right(p_escape, 2))
-    when p_escape ^@ '\u' or p_escape ^@ '\U' then unistr(p_escape)
-    else convert_from(decode(translate(p_escape, '%\x', ''), 'hex'), 'UTF8')
+    when length(p_escape) = 2 then translate(right(p_escape, 1), 'bfnrt', E'\b\f\n\r\t')
+    when length(p_escape) = 4 then unistr(E'\\00' || right(p_escape, 2))
+    when p_escape ^@ E'\\u' or p_escape ^@ E'\\U' then unistr(p_escape)
+    else convert_from(decode(translate(p_escape, E'%\\x', ''), 'hex'), 'UTF8')
   end;
 $$;
 
 -- Returns the readings of a text: as it is, without backslash escapes, and without the percent escapes of a URL, in
--- which a plus sign may be a space. A reading consists of pieces, each an escape or plain text. starts has their
--- positions in the reading, and origins those in p_text.
-create or replace function mdm._readings(p_text text)
+-- which a plus sign may be a space. A reading consists of pieces, each plain text or escapes of equal length. starts
+-- has their positions in the reading, and origins those in p_text.
+create or replace function mdm._text_readings(p_text text)
 returns table (reading text, starts int[], origins int[])
 language plpgsql
 stable
 parallel safe
+set standard_conforming_strings = on
 as $$
 declare
   -- These match only valid characters other than NUL, so that decoding never fails. H is a hexadecimal digit, and T a
   -- byte that continues a UTF-8 character.
-  c_multibyte constant text := replace('%(?:[cC][2-9a-fA-F]|[dD]H)T|%[eE](?:0%[abAB]H|[dD]%[89]H|[1-9a-cefA-CEF]T)T'
-    '|%[fF](?:0%[9abAB]H|[1-3]T|4%8H)TT', 'T', '%[89abAB]H');
-  c_percent constant text := replace('%(?!00)[0-7]H|' || c_multibyte, 'H', '[0-9a-fA-F]');
-  c_backslash constant text := replace('\\[bfnrt"''/\\]|\\x(?!00)HH|\\u(?!0000|[dD][89a-fA-F])H{4}'
+  c_multibyte constant text := replace('(?:%(?:[cC][2-9a-fA-F]|[dD]H)T)+'
+    '|(?:%[eE](?:0%[abAB]H|[dD]%[89]H|[1-9a-cefA-CEF]T)T)+|%[fF](?:0%[9abAB]H|[1-3]T|4%8H)TT', 'T', '%[89abAB]H');
+  c_percent constant text := replace('%(?:0[1-9a-fA-F]|[1-7]H)|' || c_multibyte, 'H', '[0-9a-fA-F]');
+  c_backslash constant text := replace('\\[bfnrt"''/\\]|\\x(?:0[1-9a-fA-F]|[1-9a-fA-F]H)'
+    '|(?:\\u(?:000[1-9a-fA-F]|00[1-9a-fA-F]H|0[1-9a-fA-F]HH|[1-9a-cefA-CEF]HHH|[dD][0-7]HH))+'
     '|\\u[dD][89abAB]HH\\u[dD][c-fC-F]HH|\\U00(?:0[1-9a-fA-F]|10)H{4}|' || replace(c_multibyte, '%', '\\x'),
     'H', '[0-9a-fA-F]');
 begin
+  return query select p_text, '{1}'::int[], '{1}'::int[];
+  if p_text !~ '[\\%+]' then
+    return;
+  end if;
   return query
   with source (text, lead, pattern) as (
     values (p_text, '\', c_backslash || '|[^\\]+|.'), (p_text, '%', c_percent || '|[^%]+|.'),
       (case when strpos(p_text, '+') > 0 then replace(p_text, '+', ' ') end, '%', c_percent || '|[^%]+|.'))
-  select p_text, '{1}'::int[], '{1}'::int[]
-  union all
   select r.text, r.starts, r.origins
   from source s
   cross join lateral (
@@ -63,17 +70,19 @@ begin
 end
 $$;
 
--- Returns the positions in the original text of p_length characters of a reading.
-create or replace function mdm._original_range(p_start int, p_length int, p_starts int[], p_origins int[])
-returns int4range
-language sql
+-- Returns the position in the original text of a reading's character.
+create or replace function mdm._original_position(p_position int, p_starts int[], p_origins int[])
+returns int
+language plpgsql
 immutable
 parallel safe
 as $$
-  select int4range(
-    p_start + p_origins[width_bucket(p_start, p_starts)] - p_starts[width_bucket(p_start, p_starts)],
-    p_start + p_length + p_origins[width_bucket(p_start + p_length, p_starts)]
-      - p_starts[width_bucket(p_start + p_length, p_starts)]);
+declare
+  c_piece constant int := width_bucket(p_position, p_starts);
+begin
+  return p_origins[c_piece] + (p_position - p_starts[c_piece])
+    * coalesce((p_origins[c_piece + 1] - p_origins[c_piece]) / (p_starts[c_piece + 1] - p_starts[c_piece]), 1);
+end
 $$;
 
 -- Returns a regular expression for a value that is too short to be distinct, and so counts only as a whole word.
@@ -85,7 +94,7 @@ immutable
 parallel safe
 as $$
   select case
-    when length(p_value) < 4 then '(?<!\w)' || regexp_replace(p_value, '([^\w])', '\\\1', 'g') || '(?!\w)'
+    when length(p_value) < 4 then E'(?<!\\w)' || regexp_replace(p_value, E'\\W', E'\\\\\\&', 'g') || E'(?!\\w)'
   end;
 $$;
 
@@ -149,7 +158,7 @@ declare
   c_head constant text := left(p_text, 2 * c_escape_length);
   c_probe constant text := substr(c_head, c_escape_length + 1);
   c_body constant text := substr(p_text, c_escape_length + 1);
-  c_unsplit constant text := regexp_replace(right(p_text, 64), '([\\%][uUx]?[0-9a-fA-F]{0,7}){1,4}$', '');
+  c_unsplit constant text := regexp_replace(right(p_text, 64), E'([\\\\%][uUx]?[0-9a-fA-F]{0,7}){1,4}$', '');
   c_tail_start constant int := length(p_text) - length(right(p_text, 64)) + 1;
 begin
   return query
@@ -176,52 +185,6 @@ begin
 end
 $$;
 
--- Returns whether a text is so long that a worker may have truncated it.
-create or replace function mdm._may_be_cut(p_text text)
-returns boolean
-language sql
-immutable
-parallel safe
-as $$
-  select octet_length(p_text) >= 8000;
-$$;
-
--- Returns the positions of a text that belong to a value in any of its readings. p_quoted are the values whose start
--- occurs in one. If a long value is not complete, its end is unknown, so the rest of the text counts too. p_cut are the
--- values at which the text may have been cut, or NULL.
-create or replace function mdm._secret_ranges(p_text text, p_quoted text[], p_cut text[])
-returns int4multirange
-language plpgsql
-stable
-parallel safe
-as $$
-begin
-  return (
-    with reading as materialized (
-      select r.reading as text, r.starts, r.origins from mdm._readings(p_text) r),
-    known (ranges) as materialized (
-      select coalesce(range_agg(mdm._original_range(m.start, m.length, r.starts, r.origins)), '{}')
-      from reading r
-      cross join lateral (
-        select mdm._value_positions(r.text, v.text), length(v.text)
-        from unnest(p_quoted) v (text)
-        where strpos(r.text, v.text) > 0
-        union all
-        select c.start, c.length
-        from mdm._cut_values(r.text, p_cut) c
-        where p_cut is not null) m (start, length))
-    select k.ranges + (
-      select coalesce(range_agg(int4range(lower(o.range), null)), '{}')
-      from (select distinct mdm._value_start(v.text) from unnest(p_quoted) v (text)
-        where v.text <> mdm._value_start(v.text)) s (text)
-      cross join reading r
-      cross join lateral mdm._value_positions(r.text, s.text) p (start)
-      cross join lateral mdm._original_range(p.start, length(s.text), r.starts, r.origins) o (range)
-      where not k.ranges @> o.range)
-    from known k);
-end
-$$;
-
 -- Returns a text with chr(1) for each character of the values that it quotes literally. The longest value comes first.
 -- A short value also counts as a word where it touches a masked one.
 create or replace function mdm._mask_literal_values(p_text text, p_quoted text[])
@@ -244,5 +207,72 @@ begin
     end if;
   end loop;
   return v_text;
+end
+$$;
+
+-- Returns a text with chr(1) for each character that belongs to a value in any of its readings. If a long value is not
+-- complete, its end is unknown, so the rest of the text counts too.
+create or replace function mdm._mask_values(p_text text, p_values text[], p_may_be_cut boolean)
+returns text
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_address_length constant int := 254;
+  v_text text := p_text;
+  v_secret int4multirange := int4multirange();
+  v_starts int4multirange := int4multirange();  -- of long values
+  v_reading record;
+  v_quoted text[];
+  v_span text;
+begin
+  for v_reading in select r.reading as text, r.starts, r.origins from mdm._text_readings(p_text) r loop
+    v_quoted := array(
+      select q.text
+      from (
+        select v.text from unnest(p_values) v (text) where strpos(v_reading.text, mdm._value_start(v.text)) > 0
+        union
+        -- A server may quote an email address in another case. "***=" makes the rest of a pattern literal.
+        select (regexp_matches(v_reading.text, '***=' || v.text, 'gi'))[1]
+        from unnest(p_values) v (text)
+        where strpos(v.text, '@') > 1
+          and length(v.text) <= c_address_length
+          and strpos((select lower(upper(v_reading.text))), lower(upper(v.text))) > 0) q (text)
+      order by length(q.text) desc);
+    continue when v_quoted = '{}' and not p_may_be_cut;
+    if v_reading.text = p_text then
+      v_text := mdm._mask_literal_values(p_text, v_quoted);
+    end if;
+    select v_secret + coalesce(range_agg(o.range) filter (where not m.is_start), '{}'),
+      v_starts + coalesce(range_agg(o.range) filter (where m.is_start), '{}')
+    into v_secret, v_starts
+    from (
+      select mdm._value_positions(v_reading.text, n.text), length(n.text), n.is_start
+      from (
+        select v.text, false from unnest(v_quoted) v (text)
+        union
+        select mdm._value_start(v.text), true from unnest(v_quoted) v (text) where v.text <> mdm._value_start(v.text)
+      ) n (text, is_start)
+      where strpos(v_reading.text, n.text) > 0
+      union all
+      select c.start, c.length, false
+      from mdm._cut_values(v_reading.text, p_values || v_quoted) c
+      where p_may_be_cut) m (start, length, is_start)
+    cross join lateral int4range(mdm._original_position(m.start, v_reading.starts, v_reading.origins),
+      mdm._original_position(m.start + m.length, v_reading.starts, v_reading.origins)) o (range);
+  end loop;
+
+  if not v_starts <@ v_secret then
+    v_secret := v_secret + int4multirange(int4range(lower(v_starts - v_secret), length(p_text) + 1));
+  end if;
+  if isempty(v_secret) then
+    return v_text;
+  end if;
+  select string_agg(case when v_secret @> c.place then chr(1) else c.letter end, '' order by c.place)
+  into v_span
+  from rows from (string_to_table(substr(v_text, lower(v_secret), upper(v_secret) - lower(v_secret)), null),
+    generate_series(lower(v_secret), upper(v_secret) - 1)) c (letter, place);
+  return overlay(v_text placing v_span from lower(v_secret));
 end
 $$;

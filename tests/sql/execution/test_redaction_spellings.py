@@ -113,11 +113,20 @@ def test_text_without_a_value_is_unchanged_whatever_its_escapes(redact):
         (["Zoë"], "Zo%C3%AB and Zo%C3%ABs", "[redacted] and Zo%C3%ABs"),
         (["G" * 40 + "+H"], f"key {'G' * 40}+H has expired", "key [redacted] has expired"),
         (["Subject: hello"], "Subject: hello is bad", "[redacted] is bad"),
+        (["Иван"], json.dumps("ЖИванЖ, Пётр"), r'"\u0416[redacted]\u0416, \u041f\u0451\u0442\u0440"'),
+        (["жя李明"], quote("жжя李明明"), f"{quote('ж')}[redacted]{quote('明')}"),
+        (["a.*(b", "[a-z]+"], "axx(b, a.*(b and word", "axx(b, [redacted] and word"),
         (["abc4711"], "user_abc4711: checking", "user_[redacted]: checking"),
     ],
 )
 def test_examples(redact, secrets, text, shown):
     assert redact(secrets, [text]) == [shown]
+
+
+def test_shortened_value_is_hidden_although_it_begins_with_another(conn):
+    make_kind(conn, KIND, redact=["secret"])
+    job_id = enqueue(conn, KIND, {"secret": ["G" * 40, "G" * 40 + "HJKLMN"]})
+    assert value(conn, "select mdm.redact_texts(%s, %s)", job_id, [f"bad {'G' * 40}HJK..."]) == ["bad [redacted]"]
 
 
 def test_number_is_hidden_as_a_worker_prints_it(conn):
