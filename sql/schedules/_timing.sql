@@ -88,7 +88,7 @@ immutable
 parallel safe
 as $$
 declare
-  v_fields text[] := regexp_split_to_array(btrim(left(p_cron, 200), E' \t\r\n'), '\s+');
+  v_fields text[] := regexp_split_to_array(btrim(left(p_cron, 200), E' \t\r\n'), E'\\s+');
   v_nth text[] := regexp_match(v_fields[5], '^([a-z0-9]+)#([1-5])$', 'i');
 begin
   if cardinality(v_fields) is distinct from 5 or length(p_cron) > 200 then
