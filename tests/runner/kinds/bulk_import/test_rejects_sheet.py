@@ -106,6 +106,7 @@ def test_sheet_shows_texts_as_they_are_and_has_no_formula(conn, tenant, tmp_path
         (4, "c", "Oslo", None, None, WRONG_WIDTH),
     ]
     assert {(cell.data_type, cell.number_format) for row in sheet for cell in row[1:] if cell.value} == {("s", "@")}
+    assert all(cell.quotePrefix == (cell.data_type == "s") for row in sheet for cell in row if cell.value)
     assert {sheet.column_dimensions[letter].number_format for letter in "CDEF"} == {"@"}  # for the empty cells
     assert sheet.freeze_panes == "A2"
     assert sheet.auto_filter.ref == "A1:G4"
