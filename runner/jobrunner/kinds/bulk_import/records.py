@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher
 from jobrunner.kinds.bulk_import.options import MAX_ARRAY_CHARACTERS, MAX_COLUMNS, ImportFileError
-from jobrunner.kinds.bulk_import.table import ABSENT, Number, Row, Table, error_cell
+from jobrunner.kinds.bulk_import.table import ABSENT, JsonText, Number, Row, Table, error_cell
 from jobrunner.util.json_depth import check_depth
 
 NOT_STORABLE: Final = re.compile(r"(?<!\\)(\\\\)*\\u0000|[\ud800-\udfff]")
@@ -53,9 +53,7 @@ def json_cell(value: Any) -> Any:
 
 def json_text_cell(value: Any) -> str:
     """Return a decoded JSON value as the cell of an attribute that takes JSON: as its text, unless it is blank."""
-    if isinstance(value, Number):
-        return value
-    return "" if json_cell(value) == "" else _json_text(value)
+    return "" if json_cell(value) == "" else JsonText(_json_text(value))
 
 
 def _json_text(value: Any) -> str:
