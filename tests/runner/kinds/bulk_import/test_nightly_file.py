@@ -10,7 +10,6 @@ from factories.entities import make_type
 from factories.jobs import make_tenant, value
 from factories.uploads import add_attribute, claimed_import, run_chunks
 from jobrunner.kinds.bulk_import import import_file
-from servers.cluster import ROOT
 
 GUIDE = "docs/built-in-jobs/imports.md"
 
@@ -35,7 +34,7 @@ def load(conn, text, **settings):
 
 def omitted(conn, *import_ids):
     """Run the guide's query as an upload endpoint, with the grants that the guide names."""
-    query, _ = sql_blocks(GUIDE, "The nightly file")
+    query, _, _ = sql_blocks(GUIDE, "The nightly file")
     [grants] = sql_blocks(GUIDE, "Privileges")
     with conn.transaction(force_rollback=True):
         conn.execute("create role test_nightly in role mdm_producer")
@@ -77,7 +76,7 @@ def test_nothing_is_omitted_before_an_import_is_done_or_after_the_retention(conn
     run_chunks(conn, claimed_import(conn))
     assert omitted(conn, *files) == ["gone"]
 
-    _, retention = sql_blocks(GUIDE, "The nightly file")
+    _, _, retention = sql_blocks(GUIDE, "The nightly file")
     conn.execute("update mdm.aa_import set completed_at = completed_at - interval '15 days'")
     conn.execute(f"{retention} select mdm.cleanup_step()")
     assert value(conn, "select count(*) from mdm.aa_import_row") == 0
@@ -87,17 +86,10 @@ def test_nothing_is_omitted_before_an_import_is_done_or_after_the_retention(conn
 
 def test_only_a_trigger_announces_new_and_changed_entities(conn):
     load(conn, "code,stock\nsame,1\nchanged,1\n")
-    [events] = re.findall(r"`(after insert[^`]*)`", (ROOT / GUIDE).read_text(encoding="utf-8"))
-    conn.execute(f"""
-        create function public.announce() returns trigger language plpgsql security definer set search_path = '' as $$
-        begin
-          insert into mdm.aa_outbox_event (tenant_id, event_type, object_type, object_id, payload)
-          values (new.tenant_id, 'entity.updated', 'entity', new.entity_key, new.attributes);
-          return null;
-        end $$;
-        create trigger announce {events} on mdm.ddm_entity for each row execute function public.announce()""")
+    _, trigger, _ = sql_blocks(GUIDE, "The nightly file")
+    conn.execute(trigger)
     try:
         load(conn, "code,stock\nsame,1\nchanged,2\nnew,1\n")
     finally:
-        conn.execute("drop function public.announce cascade")
+        conn.execute("drop function public.announce_entity cascade")
     assert value(conn, "select array_agg(object_id order by object_id) from mdm.aa_outbox_event") == ["changed", "new"]
