@@ -5,11 +5,12 @@ import re
 
 import pytest
 
-from docpages import sql_blocks
+from docpages import blocks, sql_blocks
 from factories.entities import make_type
 from factories.jobs import make_tenant, value
 from factories.uploads import add_attribute, claimed_import, run_chunks
 from jobrunner.kinds.bulk_import import import_file
+from servers.cluster import ROOT
 
 GUIDE = "docs/built-in-jobs/imports.md"
 
@@ -34,7 +35,7 @@ def load(conn, text, **settings):
 
 def omitted(conn, *import_ids):
     """Run the guide's query as an upload endpoint, with the grants that the guide names."""
-    query, _, _ = sql_blocks(GUIDE, "The nightly file")
+    query, _ = sql_blocks(GUIDE, "The nightly file")
     [grants] = sql_blocks(GUIDE, "Privileges")
     with conn.transaction(force_rollback=True):
         conn.execute("create role test_nightly in role mdm_producer")
@@ -76,7 +77,7 @@ def test_nothing_is_omitted_before_an_import_is_done_or_after_the_retention(conn
     run_chunks(conn, claimed_import(conn))
     assert omitted(conn, *files) == ["gone"]
 
-    _, _, retention = sql_blocks(GUIDE, "The nightly file")
+    _, retention = sql_blocks(GUIDE, "The nightly file")
     conn.execute("update mdm.aa_import set completed_at = completed_at - interval '15 days'")
     conn.execute(f"{retention} select mdm.cleanup_step()")
     assert value(conn, "select count(*) from mdm.aa_import_row") == 0
@@ -86,7 +87,7 @@ def test_nothing_is_omitted_before_an_import_is_done_or_after_the_retention(conn
 
 def test_only_a_trigger_announces_new_and_changed_entities(conn):
     load(conn, "code,stock\nsame,1\nchanged,1\n")
-    _, trigger, _ = sql_blocks(GUIDE, "The nightly file")
+    [trigger] = [block.text for block in blocks(ROOT / GUIDE) if "create trigger" in block.text]
     conn.execute(trigger)
     try:
         load(conn, "code,stock\nsame,1\nchanged,2\nnew,1\n")

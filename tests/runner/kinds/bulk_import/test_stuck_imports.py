@@ -58,7 +58,7 @@ def test_wait_prints_each_failed_attempt_once(conn, login, wait):
     steps = [
         lambda: fail(conn, claim_now(conn), ERROR),
         lambda: None,
-        lambda: fail(conn, claim_now(conn), "disk full"),
+        lambda: fail(conn, claim_now(conn), "disk full\nCONTEXT: SQL statement"),
         lambda: release(conn, claim_now(conn), reason="a deployment"),
         lambda: run(bulk_import, conn, claim_now(conn)),
     ]
@@ -101,7 +101,7 @@ def test_wait_that_loses_the_database_says_how_to_get_the_result(conn, login, wa
     assert code == 4
     assert "the import goes on" in err
     run(bulk_import, conn, claim_now(conn))
-    show, export = (shlex.split(command) for command in re.findall(r"`jobrunner (imports .*?)`", err))
+    show, export = (shlex.split(command) for command in re.findall(r" `jobrunner (imports .*?)` ", err))
     assert "1 imported, 1 rejected" in incli.run(uploader, *show)[1]
     assert incli.run(uploader, *export)[0] == 0
     assert "name is required" in (tmp_path / "my rejects.csv").read_text("utf-8-sig")
