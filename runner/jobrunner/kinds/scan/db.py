@@ -14,7 +14,7 @@ class Attachment(NamedTuple):
     """The place and the length of the content."""
 
     storage_key: str
-    size_bytes: int
+    size_bytes: int | None  # a platform's table may allow NULL
 
 
 def attachment_to_scan(conn: psycopg.Connection[Any], job: Job) -> Attachment | None:
