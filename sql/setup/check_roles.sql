@@ -69,7 +69,7 @@ begin
       select string_agg(l.rolname, ', ' order by l.rolname)
       from pg_catalog.pg_roles l
       where l.rolcanlogin
-        and not l.rolsuper
+        and not (l.rolsuper or l.rolcreaterole)  -- an administrator joins the roles that it prepares
         and l.rolname <> current_user
         and pg_has_role(l.oid, r.oid, 'usage')) m (logins)
     where r.rolname = any (c_owners || c_clients)
