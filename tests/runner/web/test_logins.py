@@ -29,6 +29,15 @@ def test_read_has_a_timeout_and_cannot_write(login, conn):
     assert status(conn, job_id) == "pending"
 
 
+def test_action_whose_answer_cannot_be_read_is_undone(login, conn):
+    job_id, other_id = enqueue(conn), enqueue(conn)
+    with pytest.raises(IndexError):
+        login.act(function_call("stop_job", lambda rows: rows[1], job_id=job_id))
+    login.act(function_call("stop_job", value, job_id=other_id))
+    assert status(conn, job_id) == "pending"
+    assert status(conn, other_id) == "failed"
+
+
 def test_read_survives_an_upgrade_that_changes_its_result(login, conn):
     call = Call("select * from public.changing", list)
     conn.execute("create view public.changing as select 1 as a; grant select on public.changing to public")
