@@ -151,7 +151,10 @@ def test_job_claimed_during_the_drop_keeps_its_attempt(admin, login, assumes_rol
         with claim_in_progress(admin, "connects") as job_id:
             admin.execute(f"drop role {login.user}")
         eventually(lambda: "authentication failed" in str(said(lines, "database_lost")))
-        assert job(admin, job_id)["status"] == "running"
+        if assumes_role:  # its open sessions keep their privileges, so it can release the job at once
+            eventually(lambda: job(admin, job_id)["releases"])
+        else:
+            assert job(admin, job_id)["status"] == "running"
         login.replace_role()
         assert ending(admin, job_id) == "done"
     assert job(admin, job_id)["attempts"] == 1
