@@ -95,6 +95,13 @@ def test_amount_in_a_row_without_usable_columns_stays(conn, corrected):
     assert stored(conn, "price") == {"a": "1.259", "b": "1299"}
 
 
+def test_overriding_a_recorded_point_leaves_untouched_amounts(conn, corrected):
+    rows = [["code", "name", "price"], ["#REF!", "A", 1.259], ["b", "", 2.125], ["c", "C", "x"]]
+    imported(conn, workbook(one=rows), decimal="point")
+    imported(conn, corrected(**{"#REF!": {"code": "a"}}, b={"name": "B"}, c={"price": "1,250"}), decimal="comma")
+    assert stored(conn, "price") == {"a": "1.259", "b": "2.125", "c": "1.250"}
+
+
 def test_dates_that_we_write_do_not_decide_the_order(conn, corrected):
     imported(conn, as_json([["code", "name", "founded"], ["a", "A", "soon"], ["b", "", "2026-01-31"]]))
     with pytest.raises(ImportFileError, match="pass --dates"):
@@ -107,11 +114,12 @@ def test_workbook_of_version_0_15_is_safe_too(conn):
     untouched = [
         [2, "name is required", '["price"]', "a", "A", "1.259"],
         [3, "name is required", "", "b", "B", "19.99"],
+        [5, "price must be above the cost", '["price"]', "d", "D", "2.125"],  # from a platform's trigger
     ]
     assert "line 2: '1.259' is read with a decimal point" in notes(conn, workbook(one=[header, *untouched]))[0]
-    for typed in ("", '["price"]'):
-        rejects = workbook(one=[header, *untouched, [4, error, typed, "c", "C", "1.299"]])
+    for reason, typed in [(error, ""), (error, '["price"]'), ("name is required; price is required", '["price"]')]:
+        rejects = workbook(one=[header, *untouched, [4, reason, typed, "c", "C", "1.299"]])
         with pytest.raises(ImportFileError, match=ASKS):
             imported(conn, rejects)
         imported(conn, rejects, decimal="comma")
-        assert stored(conn, "price") == {"a": "1.259", "b": "19.99", "c": "1299"}
+        assert stored(conn, "price") == {"a": "1.259", "b": "19.99", "c": "1299", "d": "2.125"}
