@@ -114,6 +114,7 @@ def test_names_all_obstacles_at_once_and_advises_cancelling_last(own_server, con
 def test_master_data_stays_and_a_new_installation_uses_it(pg_server, fresh_dsn, connect):
     conn = connect(dsn=fresh_dsn)
     add_entities(conn, make_tenant(conn), make_type(conn), [{"name": "Oslo"}])
+    conn.execute("insert into mdm.aa_audit_log (action, object_type, object_id) values ('job_done', 'job', '900')")
     before = dump(pg_server.server, fresh_dsn)
     schema.uninstall(fresh_dsn)
     assert not exists(conn, "mdm.aa_job")
@@ -122,6 +123,7 @@ def test_master_data_stays_and_a_new_installation_uses_it(pg_server, fresh_dsn, 
         bind_to_tenant(conn, "anybody", make_tenant(conn))
     schema.migrate(fresh_dsn)
     assert dump(pg_server.server, fresh_dsn) == before
+    assert enqueue(conn, "cleanup_jobs") == 901  # after the jobs that the audit log names
 
 
 @pytest.mark.slow

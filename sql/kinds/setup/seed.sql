@@ -17,7 +17,7 @@ $check$;
 do $ids$
 begin
   if current_setting('mdm.has_kinds', true) = 'false' then  -- unset if this file is run outside an installation
-    perform setval('mdm.aa_job_id_seq', max(l.job_id))
+    perform setval('mdm.aa_job_id_seq', max(l.job_id)::bigint)
     from mdm.aa_email_log l
     having max(l.job_id) >= (select s.last_value from mdm.aa_job_id_seq s);
   end if;

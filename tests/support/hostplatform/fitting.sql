@@ -4,6 +4,7 @@ set search_path = mdm;
 
 drop table aa_job cascade;
 drop type job_status;
+alter table aa_email_log alter job_id type numeric;
 insert into aa_email_log (tenant_id, job_id, recipient, status, sent_at)
 select md5('Nord')::uuid, n, 'ada@example.org', 'sent', now() from generate_series(8, 2000) n;
 
