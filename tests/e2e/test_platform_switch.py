@@ -229,6 +229,39 @@ def test_key_is_not_copied_while_a_forced_policy_hides_entities(platform):
     assert platform.column("select entity_key from mdm.ddm_entity") == ["ber"]
 
 
+def test_interrupted_preparation_is_resumed(platform):
+    platform.load("strict.sql")
+    files = strict_files()
+    files.write(platform)
+    with platform.copy("uninterrupted") as uninterrupted:
+        uninterrupted.shell(PREPARE)
+        expected = uninterrupted.schema_dump()
+    with platform.conn.transaction():
+        platform.conn.execute("select from mdm.webhook_subscription")
+        with pytest.raises(CommandError, match="lock timeout") as raised:
+            platform.shell(PREPARE)
+    failed = int(re.findall(r"prepare\.sql:(\d+): ERROR", str(raised.value))[0]) - 1
+    lines = files.texts["prepare.sql"].splitlines()
+    settings = [line for line in lines[:failed] if line.startswith(("set ", "reset "))]
+    platform.psql("platform", "\n".join([*settings, *lines[failed:]]))
+    assert platform.schema_dump() == expected
+
+
+def test_history_trigger_runs_as_its_caller_under_a_forced_policy(platform):
+    platform.conn.execute("alter table mdm.ddm_entity_version force row level security")
+    files = Files([*ADOPTION, *recipes("An audit log with another name")])
+    files.replace("prepare.sql", "record_entity_version() security definer", "record_entity_version()")
+    files.texts["prepare.sql"] += """
+        grant insert on mdm.ddm_entity_version to mdm_owner;
+        create policy mdm_jobs on mdm.ddm_entity_version to mdm_owner using (true);"""
+    files.rehearse(platform)
+    platform.add_operators()
+    upload(platform, "ham")
+    platform.drain("bulk_import")
+    platform.execute(platform.app_dsn(), "update mdm.ddm_entity set attributes = attributes where entity_key = 'ber'")
+    assert platform.column("select count(*) from mdm.ddm_entity_version") == [3]
+
+
 def test_trigger_fills_a_mandatory_column_of_the_audit_log(platform):
     platform.execute(platform.dsn("platform"), "create table mdm.aa_audit_log (target_table text not null)")
     platform.follow(recipes("Mandatory columns"))
@@ -294,5 +327,6 @@ def test_platform_with_nothing_to_rename_keeps_running(platform):
     platform.drain()
     assert platform.unfinished() == []
     assert platform.subjects() == ["new"]
+    assert platform.column("select min(id) from mdm.aa_job") == [2001]  # after those in the email log
     assert set(platform.column("select virus_scan_status::text from mdm.ddm_attachment")) == {"clean"}
     assert [len(platform.consumer.received)] == platform.column("select count(*) from mdm.aa_outbox_event")

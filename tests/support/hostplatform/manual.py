@@ -53,7 +53,7 @@ ADOPTION = [
     *(
         block
         for block in blocks(PAGES / "platform-tables.md")
-        if block.lines[0] in {"-- prepare.sql", "-- aside.sql", "-- connect.sql"} and block not in guide("Adopt again")
+        if block.lines[0] in {"-- prepare.sql", "-- aside.sql", "-- connect.sql"}
     ),
 ]
 

@@ -6,6 +6,8 @@ insert into aa_principal (id, name, kind) values (md5('clerk')::uuid, 'clerk', '
 insert into aa_principal_tenant values (md5('clerk')::uuid, md5('Süd')::uuid);
 insert into aa_permission (action, scope, effect) values ('manage_metadata', 'global', 'allow');
 insert into audit_trail (action, tenant_id, object_type) values ('insert', md5('Nord')::uuid, 'entity');
+insert into audit_trail (action, tenant_id, object_type, object_id)
+select 'job_done', md5('Nord')::uuid, 'job', n from generate_series(1, 7) n;
 insert into blocked_recipient values (md5('Nord')::uuid, 'Blocked@example.org', null), (null, 'ada@example.org', now());
 
 insert into ddm_entity_type (id, type_key) values (md5('city')::uuid, 'city');
