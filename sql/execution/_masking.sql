@@ -219,7 +219,6 @@ stable
 parallel safe
 as $$
 declare
-  c_address_length constant int := 254;
   v_text text := p_text;
   v_secret int4multirange := int4multirange();
   v_starts int4multirange := int4multirange();  -- of long values
@@ -229,17 +228,10 @@ declare
 begin
   for v_reading in select r.reading as text, r.starts, r.origins from mdm._text_readings(p_text) r loop
     v_quoted := array(
-      select q.text
-      from (
-        select v.text from unnest(p_values) v (text) where strpos(v_reading.text, mdm._value_start(v.text)) > 0
-        union
-        -- A server may quote an email address in another case. "***=" makes the rest of a pattern literal.
-        select (regexp_matches(v_reading.text, '***=' || v.text, 'gi'))[1]
-        from unnest(p_values) v (text)
-        where strpos(v.text, '@') > 1
-          and length(v.text) <= c_address_length
-          and strpos((select lower(upper(v_reading.text))), lower(upper(v.text))) > 0) q (text)
-      order by length(q.text) desc);
+      select v.text
+      from unnest(p_values) v (text)
+      where strpos(v_reading.text, mdm._value_start(v.text)) > 0
+      order by length(v.text) desc);
     continue when v_quoted = '{}' and not p_may_be_cut;
     if v_reading.text = p_text then
       v_text := mdm._mask_literal_values(p_text, v_quoted);
@@ -257,7 +249,7 @@ begin
       where strpos(v_reading.text, n.text) > 0
       union all
       select c.start, c.length, false
-      from mdm._cut_values(v_reading.text, p_values || v_quoted) c
+      from mdm._cut_values(v_reading.text, p_values) c
       where p_may_be_cut) m (start, length, is_start)
     cross join lateral int4range(mdm._original_position(m.start, v_reading.starts, v_reading.origins),
       mdm._original_position(m.start + m.length, v_reading.starts, v_reading.origins)) o (range);

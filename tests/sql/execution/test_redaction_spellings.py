@@ -123,10 +123,24 @@ def test_examples(redact, secrets, text, shown):
     assert redact(secrets, [text]) == [shown]
 
 
-def test_shortened_value_is_hidden_although_it_begins_with_another(conn):
+def test_shortened_value_is_hidden_although_it_begins_with_another(redact):
+    [shown] = redact(["G" * 40, "G" * 40 + "HJKLMN", "G" * 40 + "Z"], [f"bad {'G' * 40}HJK..."])
+    assert shown.rstrip(".") == "bad [redacted]"
+
+
+def test_bulk_call_keeps_the_text_after_a_value_that_begins_like_others():
+    urls = [f"https://files.example.org/exports/{number}" for number in (1, 12, 123, 2)]
+    shared = SharedSecrets(["url"], [json.dumps({"url": url}) for url in urls])
+    assert shared.remove_from(f"{urls[1]} is gone") == "[redacted] is gone"
+
+
+def test_part_of_an_address_is_hidden_in_the_case_that_a_whole_one_has(conn):
+    address = "Annabelle.Featherstonehaugh@Mail.Example.org"
+    lower = address.lower()
+    texts = [f"{quote(lower)}: {lower[:35]}...", f"bad {lower[:35]}...\nDETAIL: {lower}", "." * 8000 + lower[:20]]
     make_kind(conn, KIND, redact=["secret"])
-    job_id = enqueue(conn, KIND, {"secret": ["G" * 40, "G" * 40 + "HJKLMN"]})
-    assert value(conn, "select mdm.redact_texts(%s, %s)", job_id, [f"bad {'G' * 40}HJK..."]) == ["bad [redacted]"]
+    shown = value(conn, "select mdm.redact_texts(%s, %s)", enqueue(conn, KIND, {"secret": address}), texts)
+    assert shown == ["[redacted]: [redacted]", "bad [redacted]", "." * 8000 + "[redacted]"]
 
 
 def test_number_is_hidden_as_a_worker_prints_it(conn):
