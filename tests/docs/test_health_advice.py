@@ -149,7 +149,9 @@ def test_advice_for_a_platform_s_entities_builds_the_index_and_opens_nothing_els
     code, _, log = build()
     assert code == 2, log
     assert "grant" not in log
-    superuser.execute(section(log)[1][0])
+    text, [statements] = section(log)
+    superuser.execute(quoted(text, "create role"))
+    superuser.execute(statements)
 
     code, _, log = build()
     assert code == 0, log
