@@ -47,7 +47,8 @@ def count(frame, event, argument):
 sys.setprofile(count)
 threading.setprofile(count)
 """
-# A waiting runner makes up to 2,000 function calls a second, and one that spins makes over 50,000.
+# An idle runner makes up to 2,000 function calls a second, and one that spins makes over 50,000. Each new connection
+# takes about 1,200, so three threads that reconnect with backoff make about 8,000.
 CALLS_PER_SECOND = 10_000
 
 
