@@ -1,18 +1,14 @@
 -- Validating input in the built-in kinds.
 
--- Raises an error with p_sqlstate, one of the engine's codes, and with a message, an optional detail and a hint.
+-- Raises an error with p_sqlstate, one of the engine's codes, and with a message and a hint.
 -- It is for queries, which cannot use RAISE. It is volatile, so that the planner does not raise the error early.
-create or replace function mdm._refuse(p_sqlstate text, p_message text, p_detail text, p_hint text)
+create or replace function mdm._refuse(p_sqlstate text, p_message text, p_hint text)
 returns void
 language plpgsql
 parallel safe
 as $$
 begin
-  -- RAISE rejects a NULL option.
-  if p_detail is null then
-    raise exception using errcode = p_sqlstate, message = p_message, hint = p_hint;
-  end if;
-  raise exception using errcode = p_sqlstate, message = p_message, detail = p_detail, hint = p_hint;
+  raise exception using errcode = p_sqlstate, message = p_message, hint = p_hint;
 end
 $$;
 

@@ -10,7 +10,7 @@ as $$
   select mdm.require_isolation();
   select mdm._require_import_access();
   select mdm.require_visible_rows('{aa_import, aa_import_row}');
-  select mdm._refuse('MJ005', format('the rows of import %s have been deleted by their retention', l.import_id), null,
+  select mdm._refuse('MJ005', format('the rows of import %s have been deleted by their retention', l.import_id),
     'Use --dry-run --rejects on the original file.')
   from mdm.list_imports(p_import_id => p_import_id) l
   where l.import_id = p_import_id

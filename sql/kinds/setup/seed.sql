@@ -5,7 +5,7 @@ call mdm._seed_kinds();
 -- may have been created since.
 do $check$
 begin
-  perform mdm._refuse('MJ005', format('the shared limit %s has the name of a built-in kind', l.name), null,
+  perform mdm._refuse('MJ005', format('the shared limit %s has the name of a built-in kind', l.name),
     'Move its kinds to a limit with another name, and drop it.')
   from mdm.aa_job_shared_limit l
   join mdm.aa_job_kind k on k.job_kind = l.name;
