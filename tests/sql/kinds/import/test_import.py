@@ -478,19 +478,22 @@ def test_import_chunk_reads_each_entity_a_few_times_however_many_there_are(
     conn: Connection, tenant: UUID, references: str
 ) -> None:
     """The plans were made while the table was empty, and it has two indexes that begin with tenant and type."""
-    other, own = make_type(conn, "other"), make_type(conn, "own", searchable=["name"])
+    other, own = (make_type(conn, key, searchable=["name"]) for key in ("other", "own"))
     conn.execute("vacuum analyze mdm.ddm_entity")
     upload_many(conn, tenant, other, 3000)
     run_chunks(conn, claimed_import(conn), 300)
     add_attribute(conn, own, "ref", reference_type_id=other if references == "other" else own)
+    count = "select idx_tup_fetch from pg_stat_xact_user_tables where relname = 'ddm_entity'"
     for _ in range(2):  # the second pass finds the entities of the first
-        upload(conn, tenant, own, [(str(n), {"name": "x", "ref": str(n)}) for n in range(1, 3001)])
+        import_id = upload(conn, tenant, own, [(str(n), {"name": "x", "ref": str(n)}) for n in range(1, 3001)])
         claimed = claimed_import(conn)
         with conn.transaction():
+            before = value(conn, count)  # it can include the transactions of the last second
             while not chunk(conn, claimed, 300)[2]:
                 pass
             finish(conn, claimed)
-            fetched = value(conn, "select idx_tup_fetch from pg_stat_xact_user_tables where relname = 'ddm_entity'")
+            fetched = value(conn, count) - before
+        assert the_import(conn, import_id)["rows_imported"] == 3000
     assert fetched < 10 * 3000
 
 
