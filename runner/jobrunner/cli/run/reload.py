@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from time import sleep
 from typing import Final
 
 from jobrunner.cli.run.signals import FORWARDED, RELOADING, SIGNALS, on_stop_signal
@@ -24,27 +25,32 @@ LIFELINE: Final = "MDM_JOBS_LIFELINE"  # the child's end of a pipe that closes w
 def run_reloading(arguments: Sequence[str]) -> int:
     """Run `jobrunner` until it succeeds or is stopped, and return its exit code. After an error, wait for an edit."""
     command = [*child_command("-m", "jobrunner"), *(each for each in arguments if each != "--reload")]
-    stopping = threading.Event()
+    is_stopping = False  # not an Event, whose lock a signal handler must not take
+
+    def stop() -> None:
+        nonlocal is_stopping
+        is_stopping = True
+
     while True:
         files = _files()
         with terminal_restored(), _started(command) as child:
 
-            def stop(child: subprocess.Popen[bytes] = child) -> None:
-                stopping.set()
+            def stop_with_child(child: subprocess.Popen[bytes] = child) -> None:
+                stop()
                 child.send_signal(FORWARDED)
 
-            with on_stop_signal(stop):
-                while (code := _exit_code(child)) is None and (stopping.is_set() or files == _files()):
+            with on_stop_signal(stop_with_child):
+                while (code := _exit_code(child)) is None and (is_stopping or files == _files()):
                     pass
                 if code is None:
                     _stop_at_once(child.pid)
                     child.wait()
         if code == 0:
             return 0
-        with on_stop_signal(stopping.set):
-            while code and files == _files() and not stopping.wait(TICK_SECONDS):
-                pass
-        if stopping.is_set():
+        with on_stop_signal(stop):
+            while code and not is_stopping and files == _files():
+                sleep(TICK_SECONDS)
+        if is_stopping:
             return code or 0
 
 
