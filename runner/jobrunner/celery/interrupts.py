@@ -120,11 +120,12 @@ class Watch:
         _POLLER.add(self)
 
     def _close(self) -> None:
-        """Stop watching. An interruption may cut this call short, so it is safe to repeat."""
+        """Stop watching. An interruption may cut this call short, so it is safe to repeat.
+
+        One that another thread has raised arrives before this returns.
+        """
         self._is_open = False
         with self._lock:
-            if self._pending and not self._uses_signal:
-                _raise_in(self._thread_id, None)
             self._pending = None
             if self._will_exit:
                 faulthandler.cancel_dump_traceback_later()
@@ -261,6 +262,6 @@ def handle_signal() -> None:
         _handles_signal = True
 
 
-def _raise_in(thread_id: int, error: type[BaseException] | None) -> None:
-    """Raise an exception in another thread or, with None, withdraw one that has not arrived."""
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), error and ctypes.py_object(error))
+def _raise_in(thread_id: int, error: type[BaseException]) -> None:
+    """Raise an exception in another thread. Never withdraw one with NULL: in Python 3.11, traced code then hangs."""
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), ctypes.py_object(error))
