@@ -1,6 +1,7 @@
 """A Celery application for runners in processes of their own. Its tasks append lines to the file PREFORK_LOG."""
 
 import atexit
+import cProfile
 import ctypes
 import logging
 import os
@@ -67,6 +68,18 @@ def nap(seconds):
         sleep(seconds)
     except SoftTimeLimitExceeded:
         write("woken")
+
+
+@task(name="profiled")
+def profiled():
+    with cProfile.Profile():
+        write("profiled")
+
+
+@task(name="signal_own_thread")
+def signal_own_thread():
+    """Of two signals that are sent together, the kernel may give both to any thread."""
+    threading.Timer(1, signal.raise_signal, [signal.SIGTERM]).start()
 
 
 @task(name="outlast_grace")

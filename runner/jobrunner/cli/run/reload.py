@@ -19,39 +19,37 @@ from jobrunner.launcher import child_command
 from jobrunner.platforms import terminal_restored
 
 TICK_SECONDS: Final = 0.3
+WAKE_SECONDS: Final = 0.1
 LIFELINE: Final = "MDM_JOBS_LIFELINE"  # the child's end of a pipe that closes when its parent dies
 
 
 def run_reloading(arguments: Sequence[str]) -> int:
     """Run `jobrunner` until it succeeds or is stopped, and return its exit code. After an error, wait for an edit."""
     command = [*child_command("-m", "jobrunner"), *(each for each in arguments if each != "--reload")]
-    is_stopping = False  # not an Event, whose lock a signal handler must not take
-
-    def stop() -> None:
-        nonlocal is_stopping
-        is_stopping = True
-
-    while True:
-        files = _files()
-        with terminal_restored(), _started(command) as child:
-
-            def stop_with_child(child: subprocess.Popen[bytes] = child) -> None:
-                stop()
-                child.send_signal(FORWARDED)
-
-            with on_stop_signal(stop_with_child):
-                while (code := _exit_code(child)) is None and (is_stopping or files == _files()):
-                    pass
-                if code is None:
-                    _stop_at_once(child.pid)
-                    child.wait()
-        if code == 0:
-            return 0
-        with on_stop_signal(stop):
-            while code and not is_stopping and files == _files():
+    requests: list[int] = []  # the signals to forward. Not an Event, whose lock a signal handler must not take.
+    with on_stop_signal(lambda: requests.append(FORWARDED)):
+        while True:
+            files = _files()
+            with terminal_restored(), _started(command) as child:
+                code = _watch(child, files, requests)
+            while code and not requests and files == _files():
                 sleep(TICK_SECONDS)
-        if is_stopping:
-            return code or 0
+            if code == 0 or requests:
+                return code or 0
+
+
+def _watch(child: subprocess.Popen[bytes], files: dict[str, int], requests: Sequence[int]) -> int | None:
+    """Return the child's exit code, or None after stopping it because of an edit."""
+    forwarded = 0
+    while (code := _exit_code(child)) is None:
+        if forwarded < len(requests):  # one at a time, because two signals of one type could arrive as one
+            child.send_signal(requests[forwarded])
+            forwarded += 1
+        elif not requests and files != _files():
+            _stop_at_once(child.pid)
+            child.wait()
+            return None
+    return code
 
 
 def follow_parent() -> None:
@@ -84,6 +82,9 @@ def _stop_at_once(pid: int) -> None:
     """Make a runner release its jobs without a grace period. Two signals of one type could arrive as one."""
     for number in SIGNALS:
         os.kill(pid, number)
+    # Another thread may have received both, while the main thread stays in a blocking call. This signal wakes it.
+    sleep(WAKE_SECONDS)
+    os.kill(pid, FORWARDED)
 
 
 def _exit_code(child: subprocess.Popen[bytes]) -> int | None:

@@ -27,9 +27,10 @@ run_reloading(["--concurrency", "many"])
 @pytest.fixture(autouse=True)
 def all_signals_handled(monkeypatch):
     monkeypatch.setenv(RELOADING, "1")
-    before = signal.signal(HUP, signal.SIG_DFL)  # the tests may run under nohup
+    before = {each: signal.signal(each, signal.SIG_DFL) for each in (HUP, FORWARDED)}  # nohup ignores SIGHUP
     yield
-    signal.signal(HUP, before)
+    for each, handler in before.items():
+        signal.signal(each, handler)
 
 
 def requests_when_interrupted(first, second, step):
