@@ -30,7 +30,7 @@ CAN_SIGNAL_THREADS: Final = IS_UNIX
 CAN_WATCH_READERS: Final = sys.platform == "linux"  # the poll() of macOS does not work with terminals
 REUSE_ADDRESS: Final = IS_UNIX  # on Windows, SO_REUSEADDR would let a second server take a port that is in use
 # The longest that the main thread may wait for a lock, queue or future. On Windows, Ctrl-C does not end such a wait.
-# On Unix, neither does a signal that another thread receives, as can happen when two are sent together.
+# On Unix, the wait also continues if another thread receives the signal, as can happen when two are sent together.
 SIGNAL_CHECK_SECONDS: Final = 0.2
 
 if sys.platform == "win32":

@@ -122,7 +122,7 @@ class Watch:
     def _close(self) -> None:
         """Stop watching. An interruption may cut this call short, so it is safe to repeat.
 
-        One that another thread has raised arrives before this returns.
+        An exception that another thread has raised in this one arrives before this returns.
         """
         self._is_open = False
         with self._lock:

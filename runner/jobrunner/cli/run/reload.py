@@ -9,7 +9,7 @@ import os
 import subprocess
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from time import sleep
 from typing import Final
@@ -19,7 +19,7 @@ from jobrunner.launcher import child_command
 from jobrunner.platforms import terminal_restored
 
 TICK_SECONDS: Final = 0.3
-WAKE_SECONDS: Final = 0.1
+WAKE_SECONDS: Final = 0.1  # until earlier signals are no longer pending, so that the main thread gets the next
 LIFELINE: Final = "MDM_JOBS_LIFELINE"  # the child's end of a pipe that closes when its parent dies
 
 
@@ -41,15 +41,15 @@ def run_reloading(arguments: Sequence[str]) -> int:
 def _watch(child: subprocess.Popen[bytes], files: dict[str, int], requests: Sequence[int]) -> int | None:
     """Return the child's exit code, or None after stopping it because of an edit."""
     forwarded = 0
+    is_restarting = False
     while (code := _exit_code(child)) is None:
         if forwarded < len(requests):  # one at a time, because two signals of one type could arrive as one
             child.send_signal(requests[forwarded])
             forwarded += 1
-        elif not requests and files != _files():
+        elif not requests and not is_restarting and files != _files():
+            is_restarting = True
             _stop_at_once(child.pid)
-            child.wait()
-            return None
-    return code
+    return None if is_restarting else code
 
 
 def follow_parent() -> None:
@@ -84,7 +84,8 @@ def _stop_at_once(pid: int) -> None:
         os.kill(pid, number)
     # Another thread may have received both, while the main thread stays in a blocking call. This signal wakes it.
     sleep(WAKE_SECONDS)
-    os.kill(pid, FORWARDED)
+    with suppress(ProcessLookupError):
+        os.kill(pid, FORWARDED)
 
 
 def _exit_code(child: subprocess.Popen[bytes]) -> int | None:

@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from jobrunner.cli.run.signals import FORWARDED, RELOADING, on_stop_signal
+from jobrunner.cli.run.signals import FORWARDED, RELOADING, exit_on_stop_signal, on_stop_signal
 from runnerkit import INT, TERM
 
 HUP = signal.SIGHUP
@@ -62,6 +62,16 @@ def test_signal_during_the_handling_of_another_counts_as_if_it_came_later(first,
     steps = count()
     results = iter(lambda: requests_when_interrupted(first, second, next(steps)), None)
     assert set(results) == {requests}
+
+
+def test_signal_right_after_an_exit_is_passed_on_without_another_exit(monkeypatch):
+    monkeypatch.setattr("jobrunner.cli.run.signals.CLEANUP_SECONDS", 3600)
+    asked = []
+    with exit_on_stop_signal(lambda: asked.append(True)):
+        with pytest.raises(SystemExit):
+            signal.raise_signal(TERM)
+        signal.raise_signal(INT)
+    assert len(asked) == 2
 
 
 @pytest.mark.slow
