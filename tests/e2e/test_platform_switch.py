@@ -262,6 +262,20 @@ def test_history_trigger_runs_as_its_caller_under_a_forced_policy(platform):
     assert platform.column("select count(*) from mdm.ddm_entity_version") == [3]
 
 
+def test_jobs_fill_serial_columns_of_tables_and_behind_views(platform):
+    platform.execute(
+        platform.dsn("platform"),
+        "alter table mdm.aa_email_log add column line_no bigserial",
+        "alter table mdm.audit_trail add column line_no bigserial",
+        "alter table mdm.ddm_entity add column line_no serial",
+    )
+    Files([*ADOPTION, *recipes("An audit log with another name")]).rehearse(platform)
+    upload(platform, "ham")
+    platform.drain("email_send", "bulk_import")
+    assert platform.subjects() == ["was pending", "was running"]
+    assert platform.column("select entity_key from mdm.ddm_entity order by line_no") == ["ber", "ham"]
+
+
 def test_trigger_fills_a_mandatory_column_of_the_audit_log(platform):
     platform.execute(platform.dsn("platform"), "create table mdm.aa_audit_log (target_table text not null)")
     platform.follow(recipes("Mandatory columns"))

@@ -254,6 +254,36 @@ def test_installer_that_owns_nothing_hears_what_the_owner_must_run(own_server):
         assert actions(installer, enqueue(installer, "reindex")) == ["job_enqueued"]
 
 
+def test_sequence_of_another_owner_stops_only_a_first_installation(own_server, caplog):
+    dsn = hand_to_plain_owner(own_server.dsn(), attributes="createrole")
+    grant = 'grant usage on sequence public."Lines" to mdm_owner;'
+    with psycopg.connect(own_server.dsn(), autocommit=True) as admin:
+        admin.execute(
+            f"""create sequence public."Lines";
+            {ACME} grant usage, create on schema mdm to "Shop Owner" with grant option;
+            create table mdm.aa_audit_log (
+              id bigint default nextval('public."Lines"'), occurred_at timestamptz, actor_principal_id uuid,
+              session_role name, tenant_id uuid, object_type text, object_id text, payload jsonb);
+            reset role;
+            set role "Shop Owner";
+            create type mdm.audit_action as enum ();
+            reset role;
+            alter table mdm.aa_audit_log add column action mdm.audit_action, owner to "Shop Owner";"""
+        )
+        statements = sql_in(refusal(schema.migrate, dsn))
+        assert statements[-1] == grant
+        with psycopg.connect(dsn, autocommit=True) as installer:
+            for statement in statements:
+                (installer if statement.startswith("create role") else admin).execute(statement)
+        schema.migrate(dsn)
+        assert actions(admin, enqueue(admin, "reindex")) == ["job_enqueued"]
+
+        admin.execute('revoke usage on sequence public."Lines" from mdm_owner')
+        caplog.clear()
+        schema.migrate(dsn)
+        assert grant in caplog.text
+
+
 def test_printed_sql_names_no_missing_column_and_repeats_no_failed_index(own_server):
     dsn = hand_to_plain_owner(own_server.dsn(), attributes="createrole")
     with psycopg.connect(own_server.dsn(), autocommit=True) as admin:

@@ -1,4 +1,4 @@
--- Finds the privileges on the schema and on the platform's tables that we lack, and that the installer may not grant.
+-- Finds the privileges on the schema and the platform's objects that we lack, and that the installer may not grant.
 do $$
 declare
   c_owner constant name := current_setting('mdm.owner');
@@ -32,7 +32,8 @@ begin
       where to_regclass('mdm.' || (e ->> 'table')) is null),
     lacking as (
       select t.kinds, t.role, format('mdm.%I', c.relname) as object, c.relowner as owner,
-        t.privilege || coalesce(' (' || nullif(array_to_string(t.columns, ', '), '') || ')', '') as privilege
+        t.privilege || coalesce(' (' || nullif(array_to_string(t.columns, ', '), '') || ')', '') as privilege,
+        'always' as stops
       from on_table t
       join pg_catalog.pg_class c on c.oid = t.relation
       -- Either the role has it, or the installer may grant it.
@@ -48,7 +49,15 @@ begin
             from unnest(t.columns) n (name)
             left join pg_catalog.pg_attribute a on a.attrelid = c.oid and a.attname = n.name))
       union all
-      select s.kinds::jsonb, r.role, 'schema mdm', n.nspowner, s.privilege
+      select e -> 'kinds', c_owner, format('sequence %s.%I', c.relnamespace::regnamespace, c.relname), c.relowner,
+        'usage', 'installation'
+      from jsonb_array_elements(current_setting('mdm.platform')::jsonb) e
+      cross join lateral jsonb_array_elements_text(e -> 'sequences') s (oid)
+      join pg_catalog.pg_class c on c.oid = s.oid::oid
+      where has_sequence_privilege(to_regrole(quote_ident(c_owner)), s.oid::oid, 'usage, update') is not true
+        and (c_is_doctor or not has_sequence_privilege(s.oid::oid, 'usage with grant option'))
+      union all
+      select s.kinds::jsonb, r.role, 'schema mdm', n.nspowner, s.privilege, 'always'
       from (
         values (null, 'usage', '{mdm_owner, mdm_platform, mdm_entity_owner}'),
           (null, 'usage', '{mdm_producer, mdm_worker, mdm_admin, mdm_monitor, mdm_indexer}'),
@@ -63,19 +72,19 @@ begin
         and not coalesce(has_schema_privilege(to_regrole(r.role), n.oid, s.privilege), false)
         and not has_schema_privilege(n.oid, s.privilege || ' with grant option')),
     statement as (
-      select l.kinds, l.object, l.owner, l.privilege,
+      select l.kinds, l.object, l.owner, l.privilege, l.stops,
         format('grant %s on %s to %s;', l.privilege, l.object,
           string_agg(distinct quote_ident(l.role), ', ' order by quote_ident(l.role))) as text
       from lacking l
-      group by l.kinds, l.object, l.owner, l.privilege)
+      group by l.kinds, l.object, l.owner, l.privilege, l.stops)
     select s.kinds,
       case when c_is_doctor then format('mdm jobs lacks privileges on %s.', s.object)
         else format('%s belongs to %s, and %I may not grant the privileges on it that mdm jobs needs.',
           s.object, s.owner::regrole, current_user)
       end as problem,
-      array_agg(s.text order by s.text) as cure, 'always' as stops
+      array_agg(s.text order by s.text) as cure, s.stops
     from statement s
-    group by s.kinds, s.object, s.owner
+    group by s.kinds, s.object, s.owner, s.stops
     order by s.object) o;
 end
 $$;

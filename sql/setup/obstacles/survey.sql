@@ -32,7 +32,8 @@ begin
     set_config('mdm.owner', c_owner, true),
     set_config('mdm.applied', v_applied::text, true);
 
-  perform set_config('mdm.platform', coalesce(jsonb_agg(e.entry || to_jsonb(o) order by e.place), '[]')::text, true)
+  perform set_config('mdm.platform',
+    coalesce(jsonb_agg(e.entry || to_jsonb(o) || to_jsonb(s) order by e.place), '[]')::text, true)
   from jsonb_array_elements(current_setting('mdm.contract')::jsonb) with ordinality e (entry, place)
   cross join lateral (
     select c.oid, pg_get_userbyid(c.relowner) = 'mdm_platform'
@@ -43,6 +44,24 @@ begin
     union all
     select t.oid, pg_get_userbyid(t.typowner) = 'mdm_platform'
     from pg_catalog.pg_type t
-    where t.typnamespace = to_regnamespace('mdm') and t.typname = e.entry ->> 'type') o (oid, is_stand_in);
+    where t.typnamespace = to_regnamespace('mdm') and t.typname = e.entry ->> 'type') o (oid, is_stand_in)
+  -- The default of a serial column calls nextval as the role that inserts, even through a view.
+  cross join lateral (
+    with recursive written (oid) as (
+      select o.oid where e.entry ? 'insert' and not e.entry ? 'optional'
+      union
+      select d.refobjid
+      from written w
+      join pg_catalog.pg_rewrite r on r.ev_class = w.oid and r.ev_type = '1'
+      join pg_catalog.pg_depend d
+        on d.classid = r.tableoid and d.objid = r.oid and d.refclassid = 'pg_catalog.pg_class'::regclass
+      -- 68 stands for INSTEAD OF INSERT.
+      where not exists (select from pg_catalog.pg_trigger g where g.tgrelid = w.oid and g.tgtype & 68 = 68))
+    select coalesce(array_agg(distinct c.oid), '{}')
+    from written w
+    join pg_catalog.pg_attrdef a on a.adrelid = w.oid
+    join pg_catalog.pg_depend d
+      on d.classid = a.tableoid and d.objid = a.oid and d.refclassid = 'pg_catalog.pg_class'::regclass
+    join pg_catalog.pg_class c on c.oid = d.refobjid and c.relkind = 'S') s (sequences);
 end
 $$;

@@ -76,6 +76,17 @@ def test_lost_label_and_grant_are_found_even_by_a_login_that_could_restore_them(
         ]
 
 
+def test_new_serial_column_is_found_and_migrate_grants_its_sequence(platform, fresh_dsn):
+    platform.execute("alter table mdm.aa_email_log add column line_no bigserial")
+    for login in LOGINS:
+        assert found_by("contract", fresh_dsn, login) == [
+            "warn email_send: mdm jobs lacks privileges on sequence mdm.aa_email_log_line_no_seq."
+        ]
+    code, _, log = run(fresh_dsn, "migrate")
+    assert code == 0, log
+    assert found_by("contract", fresh_dsn) == []
+
+
 def test_obstacle_that_breaks_other_checks_is_still_named(platform, fresh_dsn):
     enqueue(platform, "reindex")
     for column in ("aa_email_suppression.address", "aa_tenant.metadata", "aa_principal.role_name"):
