@@ -6,11 +6,13 @@ declare
   v_sequence regclass;
 begin
   for v_sequence in
-    select distinct s.oid::oid
+    select distinct c.oid
     from jsonb_array_elements(current_setting('mdm.platform')::jsonb) e
     cross join lateral jsonb_array_elements_text(e -> 'sequences') s (oid)
+    join pg_catalog.pg_class c on c.oid = s.oid::oid
     where not has_sequence_privilege(c_owner, s.oid::oid, 'usage, update')
       and has_sequence_privilege(s.oid::oid, 'usage with grant option')
+      and has_schema_privilege(c.relnamespace, 'usage')
   loop
     execute format('grant usage on sequence %s to %I', v_sequence, c_owner);
   end loop;

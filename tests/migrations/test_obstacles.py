@@ -278,10 +278,15 @@ def test_sequence_of_another_owner_stops_only_a_first_installation(own_server, c
         schema.migrate(dsn)
         assert actions(admin, enqueue(admin, "reindex")) == ["job_enqueued"]
 
-        admin.execute('revoke usage on sequence public."Lines" from mdm_owner')
-        caplog.clear()
-        schema.migrate(dsn)
-        assert grant in caplog.text
+        new_owners = 'alter sequence public."Lines" owner to "Shop Owner"; alter schema public owner to acme'
+        for change in (
+            'revoke usage on sequence public."Lines" from mdm_owner',
+            f'{new_owners}; revoke all on schema public from public, "Shop Owner"',
+        ):
+            admin.execute(change)
+            caplog.clear()
+            schema.migrate(dsn)
+            assert grant in caplog.text
 
 
 def test_printed_sql_names_no_missing_column_and_repeats_no_failed_index(own_server):

@@ -55,7 +55,9 @@ begin
       cross join lateral jsonb_array_elements_text(e -> 'sequences') s (oid)
       join pg_catalog.pg_class c on c.oid = s.oid::oid
       where has_sequence_privilege(to_regrole(quote_ident(c_owner)), s.oid::oid, 'usage, update') is not true
-        and (c_is_doctor or not has_sequence_privilege(s.oid::oid, 'usage with grant option'))
+        and (c_is_doctor
+          or not has_sequence_privilege(s.oid::oid, 'usage with grant option')
+          or not has_schema_privilege(c.relnamespace, 'usage'))
       union all
       select s.kinds::jsonb, r.role, 'schema mdm', n.nspowner, s.privilege, 'always'
       from (

@@ -45,16 +45,21 @@ begin
     select t.oid, pg_get_userbyid(t.typowner) = 'mdm_platform'
     from pg_catalog.pg_type t
     where t.typnamespace = to_regnamespace('mdm') and t.typname = e.entry ->> 'type') o (oid, is_stand_in)
-  -- The default of a serial column calls nextval as the role that inserts, even through a view.
+  -- The default of a serial column calls nextval as the role that inserts, even through a view. If a view reads several
+  -- relations, the dependencies do not say which of them it writes.
   cross join lateral (
     with recursive written (oid) as (
       select o.oid where e.entry ? 'insert' and not e.entry ? 'optional'
       union
-      select d.refobjid
+      select b.oid
       from written w
-      join pg_catalog.pg_rewrite r on r.ev_class = w.oid and r.ev_type = '1'
-      join pg_catalog.pg_depend d
-        on d.classid = r.tableoid and d.objid = r.oid and d.refclassid = 'pg_catalog.pg_class'::regclass
+      cross join lateral (
+        select min(d.refobjid)
+        from pg_catalog.pg_rewrite r
+        join pg_catalog.pg_depend d
+          on d.classid = r.tableoid and d.objid = r.oid and d.refclassid = 'pg_catalog.pg_class'::regclass
+        where r.ev_class = w.oid and r.ev_type = '1' and d.refobjid <> w.oid
+        having count(distinct d.refobjid) = 1) b (oid)
       -- 68 stands for INSTEAD OF INSERT.
       where not exists (select from pg_catalog.pg_trigger g where g.tgrelid = w.oid and g.tgtype & 68 = 68))
     select coalesce(array_agg(distinct c.oid), '{}')

@@ -87,6 +87,18 @@ def test_new_serial_column_is_found_and_migrate_grants_its_sequence(platform, fr
     assert found_by("contract", fresh_dsn) == []
 
 
+def test_serial_column_of_a_table_that_a_view_only_reads_is_no_obstacle(platform, fresh_dsn):
+    platform.execute(
+        """create table public.hidden (line_no serial, tenant_id uuid);
+           alter table mdm.aa_email_log rename to platform_email_log;
+           create view mdm.aa_email_log as
+           select * from mdm.platform_email_log l
+           where not exists (select from public.hidden h where h.tenant_id = l.tenant_id);
+           grant all on mdm.aa_email_log to mdm_owner"""
+    )
+    assert found_by("contract", fresh_dsn) == []
+
+
 def test_obstacle_that_breaks_other_checks_is_still_named(platform, fresh_dsn):
     enqueue(platform, "reindex")
     for column in ("aa_email_suppression.address", "aa_tenant.metadata", "aa_principal.role_name"):
