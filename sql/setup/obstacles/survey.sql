@@ -45,8 +45,9 @@ begin
     select t.oid, pg_get_userbyid(t.typowner) = 'mdm_platform'
     from pg_catalog.pg_type t
     where t.typnamespace = to_regnamespace('mdm') and t.typname = e.entry ->> 'type') o (oid, is_stand_in)
-  -- The default of a serial column calls nextval as the role that inserts, even through a view. If a view reads several
-  -- relations, the dependencies do not say which of them it writes.
+  -- Finds the sequences that our inserts use. A serial column's default calls nextval as the role that inserts, even
+  -- through a view. We follow a view only if it reads one relation, because otherwise the dependencies do not say which
+  -- of them gets the rows.
   cross join lateral (
     with recursive written (oid) as (
       select o.oid where e.entry ? 'insert' and not e.entry ? 'optional'
