@@ -87,7 +87,10 @@ def _save_csv(chance, saved, top, rows):
         while ending == "trimmed" and cells[-1] is None:
             cells.pop()
         writer.writerow(cells + [None] * (ending == "delimiter"))
-    saved.content = out.getvalue().encode(chance.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"]))
+    encoding = chance.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+    if encoding == "cp1252":
+        saved.answers["encoding"] = encoding
+    saved.content = out.getvalue().encode(encoding)
     return str
 
 

@@ -27,7 +27,7 @@ GERMAN = (
 
 FILES = {
     **{name: CLEAN.encode(name) for name in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be")},
-    "Windows": GERMAN.encode("cp1252"),
+    "German Excel": GERMAN.encode("utf-8-sig"),
     "tabs": GERMAN.replace(";", "\t").encode("utf-16"),
     "JSON Lines": "\n\n".join(map(json.dumps, ENTITIES.values())).encode("utf-8-sig"),
     "xlsx": workbook(
@@ -52,6 +52,11 @@ def tenant(conn):
 @pytest.mark.parametrize("form", FILES)
 def test_every_form_of_a_file_gives_the_same_entities(conn: Connection, tenant: UUID, form: str) -> None:
     assert imported(conn, FILES[form]) == [None, None]
+    assert entities(conn, tenant) == ENTITIES
+
+
+def test_file_in_a_code_page_gives_the_same_entities(conn: Connection, tenant: UUID) -> None:
+    assert imported(conn, GERMAN.encode("cp1252"), encoding="cp1252") == [None, None]
     assert entities(conn, tenant) == ENTITIES
 
 
