@@ -3,6 +3,7 @@
 import psycopg
 import pytest
 
+from devkit.demo.clamd import MARKER
 from doclogins import INSTALLER
 from docpages import blocks
 from hostplatform.database import NORD, running_platform
@@ -12,6 +13,7 @@ from releases.versions import execute, printed_by
 from servers.cluster import ROOT
 
 COMMIT = "2abb2684"
+REPLACE = f"update mdm.ddm_attachment set storage_key = 'bad', size_bytes = {len(MARKER)}"
 
 
 def follow_earlier_guide(platform):
@@ -53,9 +55,12 @@ def test_platform_upgrades_without_a_new_step_and_can_go_back(tmp_path):
         ]
         platform.assert_healthy()
 
-        # Its trigger has no argument, so a file that is moved keeps its verdict.
-        platform.execute(platform.app_dsn(), "update mdm.ddm_attachment set storage_key = 'moved'")
-        assert platform.column("select virus_scan_status::text from mdm.ddm_attachment") == ["clean"]
+        statuses = "select virus_scan_status::text from mdm.ddm_attachment"
+        assert platform.column(statuses) == ["clean"]
+        platform.execute(platform.app_dsn(), REPLACE)
+        assert platform.column(statuses) == ["pending"]
+        platform.drain()
+        assert platform.column(statuses) == ["infected"]
 
         platform.execute(platform.app_dsn(), f"select mdm.send_email({NORD}, '{{bob@example.org}}', 'unsent', 'Hallo')")
         platform.follow(recipes("Adopted before 0.16.0"))
