@@ -45,7 +45,9 @@ def register_cities(conn: Connection) -> UUID:
     return make_tenant(conn, "Acme")
 
 
-def stage(conn: Connection, file: Any, key: str | list[str] = "code", *, merge: bool = False, **options: Any) -> UUID:
+def stage(
+    conn: Connection, file: Any, key: str | list[str] = "code", *, merge: bool | None = None, **options: Any
+) -> UUID:
     source = io.BytesIO(file) if isinstance(file, bytes) else file
     return import_file(
         conn, source, tenant="Acme", entity_type="city", key=key, merge=merge, options=ReadOptions(**options)

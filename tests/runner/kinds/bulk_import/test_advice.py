@@ -37,7 +37,7 @@ def command(conn, dsn, tmp_path):
 def test_no_advised_option_erases_the_attribute_of_a_column(conn, command, text, choices):
     before = stored(conn, "area_km2")
     code, out, err = command(text, "--dry-run")
-    advised = re.findall(r"(?:--merge )?--(?:rename COLUMN=ATTRIBUTE|ignore COLUMN|ignore-unknown)", out + err)
+    advised = re.findall(r"--(?:rename COLUMN=ATTRIBUTE|ignore COLUMN|ignore-unknown)", out + err)
     assert code != 0
     assert len(set(advised)) == choices
     for options in set(advised):
@@ -46,8 +46,3 @@ def test_no_advised_option_erases_the_attribute_of_a_column(conn, command, text,
         run(bulk_import, conn, claim_one(conn, "bulk_import"))
         assert stored(conn, "area_km2") == before
     assert before["01067"] == "1328.5"
-
-
-def test_extra_column_beside_all_attributes_needs_no_merge(command):
-    _, _, err = command("code,name,area_km2,founded,capital,remark\n01067,Dresden,1,,,old town\n")
-    assert err.endswith("pass --rename COLUMN=ATTRIBUTE, --ignore COLUMN or --ignore-unknown\n")

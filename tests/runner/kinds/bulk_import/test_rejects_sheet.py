@@ -99,7 +99,7 @@ def test_untouched_cells_come_back_exactly_after_two_rounds(conn, tenant, tmp_pa
 def test_sheet_shows_texts_as_they_are_and_has_no_formula(conn, tenant, tmp_path):
     text = b"code,name,area_km2,capital\n007,=1+1,many,\nb,+49 30,#N/A,\nc,Oslo\n"
     sheet = sheet_of(rejects_of(conn, load(conn, tenant, text), tmp_path))
-    assert [row[:1] + row[2:] for row in sheet.values] == [
+    assert [row[:1] + row[3:] for row in sheet.values] == [
         ("import_line", "code", "name", "area_km2", "capital", None),
         (2, "007", "=1+1", "many", None, None),
         (3, "b", "+49 30", "#N/A", None, None),
@@ -107,9 +107,9 @@ def test_sheet_shows_texts_as_they_are_and_has_no_formula(conn, tenant, tmp_path
     ]
     assert {(cell.data_type, cell.number_format) for row in sheet for cell in row[1:] if cell.value} == {("s", "@")}
     assert all(cell.quotePrefix == (cell.data_type == "s") for row in sheet for cell in row if cell.value)
-    assert {sheet.column_dimensions[letter].number_format for letter in "CDEF"} == {"@"}  # for the empty cells
+    assert {sheet.column_dimensions[letter].number_format for letter in "DEFG"} == {"@"}  # for the empty cells
     assert sheet.freeze_panes == "A2"
-    assert sheet.auto_filter.ref == "A1:G4"
+    assert sheet.auto_filter.ref == "A1:H4"
     assert sheet.column_dimensions["B"].width > len(sheet["B2"].value)
 
 

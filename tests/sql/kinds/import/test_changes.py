@@ -42,7 +42,8 @@ def test_report_counts_changes_and_unchanged_entities_are_not_rewritten(conn, te
     run_import(conn, tenant, unit, {"a": {"name": "A", "staff": 5}, "b": {"staff": 1}, "c": {"name": "x" * 200}})
     version = "select ctid::text, updated_at from mdm.ddm_entity where entity_key = 'b'"
     before = rows(conn, version)
-    import_id = run_import(conn, tenant, unit, {"a": {"name": "AA"}, "B": {"staff": "1"}, "c": {}, "d": {}, "": {}})
+    given = {"a": {"name": "AA"}, "B": {"staff": "1"}, "c": {}, "d": {}, "": {}}
+    import_id = run_import(conn, tenant, unit, given, merge=False)
     assert rows(conn, version) == before
     assert counts(conn, import_id) == (1, 2, 1, 1)
     report = the_import(conn, import_id)["report"]

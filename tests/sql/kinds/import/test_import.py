@@ -233,7 +233,7 @@ def test_import_chunk_updates_what_is_there(conn: Connection, tenant: UUID, thin
     before = rows(conn, "select * from mdm.ddm_entity")[0]
     imported(conn, tenant, thing, [("a", {"name": "new"})])
     after = rows(conn, "select * from mdm.ddm_entity")[0]
-    assert (after["id"], after["attributes"]) == (before["id"], {"name": "new"})
+    assert (after["id"], after["attributes"]) == (before["id"], {"name": "new", "note": "n"})
     assert after["updated_at"] > before["updated_at"]
     assert stale(conn) == 0
 

@@ -1,0 +1,7 @@
+"""Makes imports merge by default."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]
