@@ -5,3 +5,6 @@ set mdm.triggers_of_kinds = '{aa_import_bulk_import, aa_outbox_event_dispatch, a
   aa_webhook_endpoint_secret, aa_webhook_endpoint_secret_length, ddm_attachment_forget_virus_scan,
   ddm_attachment_virus_scan, ddm_entity_search_vector, ddm_entity_type_attribute_index_sync,
   ddm_entity_type_gin_backfill}';
+
+-- Each file in obstacles/ appends a statement, which the preflight runs among its own checks.
+set mdm.checks_of_kinds = '';

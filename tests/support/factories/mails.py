@@ -38,5 +38,5 @@ def record(conn: Connection, claimed: Row, recipient: str, reply: str) -> None:
 
 def suppress(conn: Connection, tenant_id: UUID | None, address: str, reason: str) -> None:
     """Put an address on the suppression list."""
-    statement = "insert into mdm.aa_email_suppression (tenant_id, address, reason) values (%s, lower(%s), %s)"
+    statement = "insert into mdm.aa_email_suppression (tenant_id, address, reason) values (%s, %s, %s)"
     conn.execute(statement, (tenant_id, address, reason))

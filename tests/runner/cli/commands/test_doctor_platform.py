@@ -9,7 +9,7 @@ from psycopg.conninfo import make_conninfo
 
 from factories.jobs import claim_one, enqueue, make_tenant
 from incli import run
-from installed import bind_to_tenant, try_install
+from installed import bind_to_tenant
 from servers.pgbouncer import pgbouncer, through
 
 pytestmark = pytest.mark.slow
@@ -41,7 +41,7 @@ def test_tables_that_fit_give_no_finding_to_a_bound_login_behind_a_pooler(pg_ser
         for _ in range(2):  # the second run gets the same session
             code, out, log = run(pooled, "doctor", "--pooler", "--json")
             assert code == 0, out + log
-            assert not {"contract", "suppression list"} & {each["check"] for each in json.loads(out)}
+            assert "contract" not in {each["check"] for each in json.loads(out)}
 
 
 def test_obstacle_fails_only_while_its_kind_has_unfinished_or_dead_jobs(platform, fresh_dsn):
@@ -115,32 +115,3 @@ def test_renamed_column_is_reported_beside_the_other_checks(platform, fresh_dsn,
         found = {each["check"]: each["found"] for each in json.loads(out)}
         assert f"column mdm.{table}.name (text) is missing" in found["contract"]
         assert {"connection", "grants", "autovacuum", "failover"} <= found.keys()
-
-
-def test_doctor_and_migrate_warn_of_capitals_in_the_suppression_list(pg_server, platform, fresh_dsn):
-    platform.execute("alter table mdm.aa_email_suppression drop constraint aa_email_suppression_address_check")
-    insert = "insert into mdm.aa_email_suppression (tenant_id, address) values (%s, %s)"
-    platform.execute(insert, [None, "bo@example.org"])
-    assert found_by("suppression list", fresh_dsn) == []
-    platform.execute(insert, [make_tenant(platform), "Ada@example.org"])
-    for login in LOGINS:
-        [found] = found_by("suppression list", fresh_dsn, login)
-        assert found.startswith("warn mdm.aa_email_suppression holds addresses with capitals")
-    code, log = try_install(pg_server.server, fresh_dsn, "install.sql")
-    assert code == 0
-    assert "Suppressed addresses with capitals" in log
-    bind_to_tenant(platform, "test_mdm_monitor", make_tenant(platform))
-    assert found_by("suppression list", fresh_dsn) == []
-
-
-def test_doctor_and_migrate_say_that_a_long_list_was_not_read_to_its_end(pg_server, platform, fresh_dsn):
-    platform.execute(
-        """drop table mdm.aa_email_suppression;
-           create view mdm.aa_email_suppression as
-           select null::uuid as tenant_id, generate_series(0, 1000000)::text as address"""
-    )
-    code, log = try_install(pg_server.server, fresh_dsn, "install.sql")
-    assert code == 0, log
-    [found] = found_by("suppression list", fresh_dsn)
-    assert found.endswith("the others were not checked")
-    assert found.removeprefix("ok ") in log

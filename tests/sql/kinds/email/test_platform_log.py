@@ -1,4 +1,4 @@
-"""Email on a platform's own log and suppression list, which have other keys, labels and defaults than ours."""
+"""Email on a platform's own log, which has other keys, labels and defaults than ours."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ comment on table mdm.aa_email_log is null;
 alter table mdm.aa_email_log owner to current_user, drop constraint aa_email_log_sent_check, drop column id,
   add column id uuid primary key default gen_random_uuid(), alter column sent_at set default now();
 grant all on mdm.aa_email_log to mdm_owner;
-alter table mdm.aa_email_suppression drop constraint aa_email_suppression_address_check;
 """
 
 
@@ -90,9 +89,3 @@ def test_unsent_email_is_sent_whatever_the_platforms_label_and_default(sending):
     sending.conn.execute("select mdm.release_job(%s, %s)", sending.lease)
     assert value(sending.conn, "select mdm.settle_emails(array(select id from mdm.aa_job))") == 1
     assert sending.log("a@example.org")["status"] == "failed"
-
-
-def test_address_is_suppressed_in_lower_case_and_as_given(sending):
-    sending.conn.execute("insert into mdm.aa_email_suppression (address) values ('Ada@x.example'), ('bo@x.example')")
-    assert sending.mark("Ada@x.example") == "suppressed"
-    assert sending.mark("Bo@x.example") == "suppressed"
