@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from threading import Event, Thread
 from uuid import UUID
 
 from devkit.demo import clamd
 from factories.jobs import Connection, Row, rows, value
+from jobrunner.kinds.scan.scanner import Scanner
 from servers.cluster import missing
 
 Serve = Callable[[socket.socket, Event], None]
@@ -45,6 +47,20 @@ def running_clamd(**settings: str) -> Iterator[Path]:
     assert program is not None
     with clamd.running_clamd(program, **settings) as path:
         yield path
+
+
+@dataclass(frozen=True)
+class Meanwhile:
+    """A scanner that does something between another scanner's answer and its own."""
+
+    scanner: Scanner
+    action: Callable[[], object]
+
+    def scan(self, chunks: Iterable[bytes], size_bytes: int) -> str | None:
+        try:
+            return self.scanner.scan(chunks, size_bytes)
+        finally:
+            self.action()
 
 
 @contextmanager
