@@ -18,6 +18,7 @@ from doclogins import as_login
 from docpages import Block, Session, commands
 from factories.attachments import running_clamd
 from servers.certificates import self_signed
+from servers.clamd_settings import CONFIGURATION, DEBIAN
 
 
 class Services(ExitStack):
@@ -57,7 +58,7 @@ class Services(ExitStack):
 
     @cached_property
     def _clamd(self) -> Path:
-        return self.enter_context(running_clamd())
+        return self.enter_context(running_clamd(**DEBIAN | CONFIGURATION))
 
     @cached_property
     def _mail_server(self) -> str:

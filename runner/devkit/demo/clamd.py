@@ -39,6 +39,10 @@ def running_clamd(program: str, **settings: str) -> Iterator[Path]:
         "TemporaryDirectory": str(base),
         "StreamMaxLength": str(STREAM_BYTES),
         "MaxThreads": "4",
+        "MaxScanSize": "100M",
+        "MaxFileSize": "100M",
+        "AlertExceedsMax": "yes",
+        "AlertEncrypted": "yes",
         **settings,
     }
     (base / "conf").write_text("".join(f"{name} {value}\n" for name, value in lines.items()))

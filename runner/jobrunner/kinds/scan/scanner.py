@@ -12,7 +12,8 @@ class Scanner(Protocol):
     def scan(self, chunks: Iterable[bytes], size_bytes: int) -> str | None:
         """Scan a content of `size_bytes`; returns the name of the malware, or None when the whole content is clean.
 
-        Raises ScanRefused or ScannerUnavailable, and the errors of reading the chunks.
+        Raises ScanRefused or ScannerUnavailable, and the errors of reading the chunks. RateLimited holds back all
+        scans without using their attempts.
         """
 
 
