@@ -9,10 +9,11 @@ from typing import Any, Final
 
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher, fold, listed
 from jobrunner.kinds.bulk_import.options import ImportFileError
-from jobrunner.kinds.bulk_import.table import Row, Table, numbered
+from jobrunner.kinds.bulk_import.table import Malformed, Row, Table, joined, numbered
 
 # One or two words, unlike the value of a report's filter or the explanation in a legend.
 NAME_LIKE: Final = re.compile(r"[^\W\d]\S*( \S+)?")
+LOOKALIKE: Final = "the row looks like a header with other columns: import each table from a file of its own"
 
 
 def find_header(rows: Sequence[Row], matcher: ColumnMatcher) -> tuple[int, list[Any], tuple[str, ...]]:
@@ -58,41 +59,44 @@ class LaterHeaders:
         self._lookalike: Row | None = None  # the first row that resembles a header with other columns
 
     def without_repeats(self, rows: list[Row]) -> list[Row]:
-        """Drop repetitions of the header. Raises ImportFileError for a header with other columns."""
+        """Drop repetitions of the header. Raises ImportFileError for a header with other columns above further rows."""
         if self._table.header_line is None:
             return rows
         # One search per batch, because folding each cell would take longer than all the rest.
-        texts = fold("\0".join(map(str, chain.from_iterable(cells for _, cells in rows)))).split("\0")
+        texts = fold(joined(list(chain.from_iterable(cells for _, cells in rows)))).split("\0")
         found = self._known.intersection(texts)
         kept = rows
         if len(found) > 1 or self._matcher.key_names <= found:
-            kept = [row for row in rows if not self._is_repeat(row)]
+            kept = list(filter(None, map(self._checked, rows)))
         if self._lookalike and not self._matcher.header_line:
             line, cells = self._lookalike
-            # A last row heads nothing, so it is data unless its key is the name of the key column.
+            # A last row heads nothing, so it only rejects itself, unless its key is the name of the key column.
             if rows[-1][0] > line or self._names_key(cells):
                 raise _second_header(self._table.header_line, line, cells)
         return kept
 
-    def notes(self) -> list[str]:
-        """Say so if a row that resembles a header is read as data."""
-        return [f"line {self._lookalike[0]} looks like a header, but is read as data"] if self._lookalike else []
-
-    def _is_repeat(self, row: Row) -> bool:
-        names = folded_names(row[1])
+    def _checked(self, row: Row) -> Row | None:
+        """Return None for a repetition of the header, and mark a row that resembles another header."""
+        line, cells = row
+        names = folded_names(cells)
         if names == self._names:
-            return True
+            return None
         known = len(self._known.intersection(names))
         filled = sum(map(bool, names))
         is_header = 2 * known > max(filled, sum(map(bool, self._names))) or (
-            self._matcher.key_names.issubset(names) and (2 * known >= filled or self._names_key(row[1]))
+            self._matcher.key_names.issubset(names) and (2 * known >= filled or self._names_key(cells))
         )
         if known < 2 or not is_header:
-            return False
-        if self._matcher.names_same_columns(row[1], self._table.header):
-            return True
+            return row
+        if self._matcher.names_same_columns(cells, self._table.header):
+            return None
         self._lookalike = self._lookalike or row
-        return False
+        if not self._matcher.header_line:
+            return line, Malformed(cells, f"{LOOKALIKE}; if it is data, pass --header-line with the real header's line")
+        # --header-line says that such a row is data. But it may have been passed only to skip a title.
+        if self._names_key(cells) and self._table.recorded is None:
+            return line, Malformed(cells, f"{LOOKALIKE}; if it is data, import the rejects file with --header-line 1")
+        return row
 
     def _names_key(self, cells: Sequence[Any]) -> bool:
         return {fold(str(cells[at])) for at in self._keys if at < len(cells)} == self._matcher.key_names

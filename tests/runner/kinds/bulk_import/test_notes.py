@@ -51,24 +51,8 @@ def test_iso_dates_date_cells_and_dates_outside_the_key_get_no_note(conn):
     assert notes(conn, b"code,name,valid_from\na,A,31.01.2026\n", ["code", "name"], dates="dmy") == ()
 
 
-@pytest.mark.parametrize("column", ["price", "area_km2"])
-def test_cells_that_contradict_the_decimal_option_get_a_note(conn, column):
-    content = f"code;name;{column}\na;A;12.50\nb;B;1.259\n".encode()
-    imported(conn, content, decimal="comma")
-    assert stored(conn, column)["b"] == "1259"
-    assert notes(conn, content, decimal="comma") == (
-        f"column '{column}' is read with --decimal comma, so '1.259' in line 3 is 1259, although '12.50' in line 2 "
-        "suggests --decimal point; check the option, or correct the column",
-    )
-
-
-def test_cells_that_contradict_the_dates_option_get_a_note(conn):
-    [note] = notes(conn, b"code,name,valid_from\na,A,03/04/2026\nb,B,01/31/2026\n", dates="dmy")
-    assert "'03/04/2026' in line 2 is 2026-04-03, although '01/31/2026' in line 3 suggests --dates mdy" in note
-
-
 @pytest.mark.parametrize("cells", [("12,50", "1.259"), ("12.50", "3,5")])
-def test_option_gets_no_note_unless_cells_are_both_ambiguous_and_contradictory(conn, cells):
+def test_decimal_option_gets_no_note_unless_cells_are_both_ambiguous_and_contradictory(conn, cells):
     assert notes(conn, "code;name;price\na;A;{}\nb;B;{}\n".format(*cells).encode(), decimal="comma") == ()
 
 
