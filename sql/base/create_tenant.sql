@@ -6,7 +6,8 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 begin
-  if mdm.bound_tenants() is not null then
+  -- An application that acts for no tenant may create one.
+  if mdm.bound_tenants() <> array[mdm._tenant_or_nil(null)] then
     raise exception using errcode = 'MJ007',
       message = format('%I is bound to tenants, and may not create one', session_user),
       hint = 'Use a login that is bound to no tenant.';

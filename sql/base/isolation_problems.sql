@@ -11,7 +11,7 @@ as $$
   select 'tenants are not isolated, because ' || g.o_cause, g.o_remedy
   from mdm._row_security_gap() g
   where g.o_cause is not null
-    and exists (select from mdm.aa_principal_tenant)
+    and (mdm.active_tenant_setting() is not null or exists (select from mdm.aa_principal_tenant))
   union all
   -- The dump's principals collide with the principal "unknown", so none of them is loaded. With triggers disabled, the
   -- bindings load without their principals, which also gives away a dump from before aa_job_origin.

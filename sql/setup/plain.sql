@@ -190,7 +190,12 @@ begin
     elsif v_step.phase = 'preflight' and not v_may_commit then
       v_is_current := coalesce(v_installed = v_revision, false);
       if v_is_current then
-        v_is_current := not exists (
+        -- The functions hold the name that mdm.tenant_setting() had when they were loaded.
+        v_is_current := (
+          select count(distinct
+            coalesce(substring(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc) from '[''](.+)['']'), '')) = 1
+          from unnest(array['mdm.tenant_setting()', 'mdm.active_tenant_setting()']) f (name)
+          left join pg_catalog.pg_proc p on p.oid = to_regprocedure(f.name)) and not exists (
           select
           from generate_subscripts(c_files, 1) n
           left join mdm.aa_schema_object o on o.path = c_files[n][2]

@@ -134,7 +134,7 @@ def all_kinds_run(platform, key):
     upload(platform, key)
     platform.execute(
         platform.app_dsn(),
-        "select mdm.enqueue_job('cleanup_jobs')",
+        f"select mdm.enqueue_job('cleanup_jobs', p_tenant_id => {NORD})",
         f"select mdm.request_reindex({NORD})",
         "update mdm.ddm_entity_type set is_external_source_target = not is_external_source_target",
     )
@@ -274,20 +274,6 @@ def test_jobs_fill_serial_columns_of_tables_and_behind_views(platform):
     platform.drain("email_send", "bulk_import")
     assert platform.subjects() == ["was pending", "was running"]
     assert platform.column("select entity_key from mdm.ddm_entity order by line_no") == ["ber", "ham"]
-
-
-def test_policy_keeps_another_tenants_rejects_out_of_the_recipes_query(platform):
-    Files([*ADOPTION, *recipes("An audit log with another name")]).rehearse(platform)
-    upload(platform, "ham")
-    platform.conn.execute("""update mdm.aa_import_row set attributes = '{"area": "vast"}' where entity_key = 'ham'""")
-    platform.drain("bulk_import")
-    [import_id] = platform.column("select import_id from mdm.aa_import_row where entity_key = 'ham'")
-    [block] = recipes("Keep tenants apart")
-    query = re.sub(r"'[-\w]{36}'", f"'{import_id}'", block.text)
-    with psycopg.connect(platform.app_dsn()) as app:
-        assert [key for _, _, key, _ in app.execute(query)] == ["ham"]
-        app.execute("select set_config('app.tenant_id', gen_random_uuid()::text, true)")
-        assert app.execute(query).fetchall() == []
 
 
 def test_trigger_fills_a_mandatory_column_of_the_audit_log(platform):

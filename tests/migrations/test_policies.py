@@ -56,6 +56,7 @@ def test_upgrade_warns_of_a_table_of_the_kinds_and_refuses_one_of_the_engine(emp
         conn.execute(f"""
             alter table mdm.{table} enable row level security;
             create policy tenant on mdm.{table} using (current_setting('app.tenant_id') <> '')""")
+    conn.execute("create function mdm.tenant_setting() returns text return 'app.tenant_id'")
     schema.migrate(empty_dsn)
     assert all(POLICY.format(table) in caplog.text for table in tables)
     conn.execute(f"""

@@ -7,7 +7,7 @@ from devkit.demo.clamd import MARKER
 from doclogins import INSTALLER
 from docpages import blocks
 from hostplatform.database import NORD, running_platform
-from hostplatform.manual import Files, go_back, guide, recipes, statements_of
+from hostplatform.manual import Files, go_back, guide, recipes, remove_obstacles, statements_of
 from jobrunner import schema
 from releases.versions import execute, printed_by
 from servers.cluster import ROOT
@@ -36,9 +36,10 @@ def follow_earlier_guide(platform):
     platform.add_operators()
 
 
-def test_platform_upgrades_without_a_new_step_and_can_go_back(tmp_path):
+def test_platform_upgrades_with_the_printed_statement_and_can_go_back(tmp_path):
     with running_platform(tmp_path) as platform:
         follow_earlier_guide(platform)
+        assert "tenant_setting() returns text return 'app.tenant_id'" in remove_obstacles(platform)
         schema.migrate(platform.dsn(INSTALLER))
         platform.execute(
             platform.app_dsn(),

@@ -11,7 +11,9 @@ from jobrunner.schema.files import phase_files
 from jobrunner.schema.session import Connection, run_files
 
 # `doctor` has its own checks of names and policies.
-CONTRACT_CHECKS: Final = tuple(f"setup/obstacles/{name}.sql" for name in ("types", "columns", "tables", "privileges"))
+CONTRACT_CHECKS: Final = tuple(
+    f"setup/obstacles/{name}.sql" for name in ("types", "columns", "tables", "privileges", "tenant_setting")
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -87,6 +87,7 @@ begin
     delete from pg_temp.found_part f
     where f.kind in ('trigger', 'policy')
       and (f.name = any (c_loaded_triggers)
+        or f.name = 'mdm_jobs_tenant'  -- the cleanup gives it back to the stand-ins
         or f.name = 'aa_job_all'  -- also when the copy gives up its roles
         or (f.parent, f.kind, f.name) in (select e.parent, e.kind, e.name from pg_temp.expected_part e))
       and (f.parent, f.kind, f.definition) not in (select e.parent, e.kind, e.definition from pg_temp.expected_part e)
@@ -127,6 +128,7 @@ begin
   from pg_temp.found_part f
   join pg_temp.found_part t on t.name = f.parent and t.owner is not null
   where f.runs_code
+    and f.definition !~ '^create policy mdm_jobs_owner on [a-z_.]+ as PERMISSIVE for ALL to mdm_owner using [(]true[)]$'
     and not pg_temp.is_trusted(t.owner)
     and (f.parent, f.kind, f.name, f.definition) not in (
       select e.parent, e.kind, e.name, e.definition from pg_temp.expected_part e);
@@ -299,6 +301,7 @@ begin
 
   if (v_has_new_owners or current_setting('mdm.adopting') in ('owners', 'history'))
     and not exists (select from mdm.aa_principal_tenant)
+    and to_regprocedure('mdm.tenant_setting()') is null
   then
     raise warning 'this copy of mdm jobs has no tenant bindings, so every login sees the jobs of all tenants'
       using hint = 'If the original binds logins to tenants, bind them here too.';

@@ -66,9 +66,9 @@ class Platform:
             for statement in statements:
                 conn.execute(statement.encode())
 
-    def load(self, *names):
+    def load(self, *names, login="platform"):
         texts = (Path(__file__).with_name(name).read_text(encoding="utf-8") for name in names)
-        self.execute(self.dsn("platform"), *texts)
+        self.execute(self.dsn(login), *texts)
 
     def set_passwords(self):
         for login in self.column("select rolname from pg_authid where rolcanlogin and rolpassword is null"):

@@ -87,6 +87,16 @@ def loaded_files(conn: Connection) -> dict[str, str]:
     return dict(conn.execute("select path, sha256 from mdm.aa_schema_object").fetchall())
 
 
+def has_new_tenant_setting(conn: Connection) -> bool:
+    """Return whether mdm.tenant_setting() names another setting than the one that migrate loaded last."""
+    query = """
+        select count(distinct coalesce(substring(s.source from $$'(.+)'$$), ''))
+        from unnest(array['tenant_setting', 'active_tenant_setting']) f (name)
+        left join pg_proc p on p.pronamespace = to_regnamespace('mdm') and p.proname = f.name and p.pronargs = 0
+        cross join lateral coalesce(pg_get_function_sqlbody(p.oid), p.prosrc) s (source)"""
+    return bool(scalar(conn, query) > 1)
+
+
 def save_loaded_files(conn: Connection, hashes: Mapping[str, str]) -> None:
     """Store the hashes of the loaded files. Unchanged files keep their rows; removed files lose theirs."""
     conn.execute("delete from mdm.aa_schema_object where path <> all(%s)", (list(hashes),))
