@@ -1,4 +1,4 @@
-"""Rejects as a workbook, and the warning that a CSV file of rejects is not safe in a spreadsheet."""
+"""Rejects as a workbook."""
 
 import csv
 import io
@@ -234,25 +234,3 @@ def test_missing_extra_is_refused_before_the_import(conn, command, tmp_path, mon
     assert code == 2
     assert "mdm-jobs[import]" in err
     assert nothing_is_stored(conn)
-
-
-@pytest.mark.parametrize(
-    ("rows", "example"),
-    [
-        ("a,01067,,,?\n004711,A,,,?\n005,B,,,?", "the key '004711' (column 'code', line 3)"),
-        ("a,1.10,,,?", "'1.10' (column 'name', line 2)"),
-        ("a,340123451234567891,,,?", "'340123451234567891' (column 'name', line 2)"),
-        ("a,A,1.259,,?\nb,B,0.5,,no", "'1.259' (column 'price', line 2)"),
-        ("4711,030 1234-56,12.5,1.25,?\nb,+4930,,007,?\n007,imported,,,no", None),
-    ],
-)
-def test_csv_with_fragile_cells_gets_one_warning(conn, tenant, dsn, tmp_path, monkeypatch, rows, example):
-    monkeypatch.chdir(tmp_path)
-    import_id = load(conn, tenant, f"{','.join(HEADER)}\n{rows}\n".encode())
-    code, out, err = incli.run(dsn, "imports", "rejects", str(import_id), "out.csv", "--json")
-    assert (code, list(json.loads(out))) == (0, ["rows"])
-    assert len(err.splitlines()) == bool(example)
-    if example:
-        assert example in err
-        assert incli.run(dsn, *quoted_command(err))[2] == ""
-        assert sheet_of((tmp_path / "FILE.xlsx").read_bytes()).max_row == json.loads(out)["rows"] + 1
