@@ -75,6 +75,8 @@ CURABLE_BY_HEADING = {
         "table mdm.aa_tenant lacks a unique index on (id)",
         'mdm.aa_principal refuses the principal "unknown"',
         "Only a warning: function mdm.get_job(uuid) has a name reserved",
+        "Only a warning: table mdm.aa_principal lacks an index on (name)",
+        "Only a warning: table mdm.aa_principal lacks an index on (role_name)",
     ],
     "All built-in kinds": ["view mdm.v_webhook_dlq has a name reserved"],
     "bulk_import": [
@@ -93,10 +95,11 @@ INCURABLE = """
 create table mdm._yoyo_migration (migration_hash text, migration_id text, applied_at_utc timestamp);
 insert into mdm._yoyo_migration values ('hash', '0001_theirs', now());
 create type mdm.principal_type as enum ('user', 'service_account');
-create table mdm.aa_principal (id uuid primary key, name text, kind mdm.principal_type not null, role_name name);
+create table mdm.aa_principal (
+  id uuid primary key, name text unique, kind mdm.principal_type not null, role_name name unique);
 create table mdm.client (id uuid primary key, name text, metadata jsonb);
 create view mdm.aa_tenant as select distinct id, name, metadata from mdm.client;
-create table mdm.aa_principal_tenant (principal_id uuid, tenant_id uuid);
+create table mdm.aa_principal_tenant (principal_id uuid, tenant_id uuid, primary key (principal_id, tenant_id));
 create domain mdm.import_status as text;
 create table mdm.aa_outbox_event (
   id uuid primary key, tenant_id uuid, event_type text, object_type text, object_id text, payload jsonb,
@@ -252,6 +255,20 @@ def test_installer_that_owns_nothing_hears_what_the_owner_must_run(own_server):
             (installer if statement.startswith("create role") else admin).execute(statement)
         schema.migrate(dsn)
         assert actions(installer, enqueue(installer, "reindex")) == ["job_enqueued"]
+
+
+def test_platforms_owner_without_createrole_is_sent_to_the_guide(own_server):
+    dsn = hand_to_plain_owner(own_server.dsn())
+    with psycopg.connect(dsn, autocommit=True) as owner, psycopg.connect(own_server.dsn(), autocommit=True) as admin:
+        owner.execute("create schema mdm; create table mdm.aa_tenant (id uuid primary key, name text, metadata jsonb)")
+        reports = [run(dsn, "migrate", *flags)[2] for flags in ([], ["--check"])]
+        reports.append(try_install(own_server, dsn, "install.sql")[1])
+        schema.migrate(own_server.dsn("postgres"), engine_only=True)  # now the roles exist
+        reports.append(run(dsn, "migrate")[2])
+        assert value(admin, "select to_regclass('mdm.aa_job')") is None
+    for report in reports:
+        assert "docs/built-in-jobs/platform-tables.md#create-the-roles" in report
+        assert not re.search("superuser|no.roles", report)
 
 
 def test_sequence_of_another_owner_stops_only_a_first_installation(own_server, caplog):

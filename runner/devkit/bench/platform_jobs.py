@@ -9,10 +9,11 @@ from endpoint import endpoint
 from entity_costs import Cost, EntityJobs, run_jobs, run_plain_sql, run_reindexes
 from kit import Bench, durable_server
 from nightly_files import nightly
+from own_tables import own_tables
 from paces import Pace, connect, follow
 from tables import Connection, number_of, settle
 
-PARTS: Final = ("ordered-ids", "random-ids", "folded", "nightly", "webhooks")
+PARTS: Final = ("ordered-ids", "random-ids", "folded", "nightly", "webhooks", "own-tables")
 MIN_ROWS: Final = 20_000  # a tenth of it must still take several chunks
 MAX_ROWS_WITH_RANDOM_IDS: Final = 100_000
 MAX_ROWS_WITH_FOLDED_VECTORS: Final = 100_000
@@ -46,6 +47,8 @@ def platform(bench: Bench) -> None:
             _compare_webhooks(bench, events)
         else:
             _report_pace(bench, "webhooks", "events", _deliver(bench, events), _deliver(bench, events // 10))
+    if "own-tables" in parts:
+        own_tables(bench)
 
 
 def _compare_with_plain_sql(bench: Bench, rows: int, *, random_ids: bool) -> EntityJobs:
