@@ -59,12 +59,14 @@ as $$
 declare
   c_near_rows constant int := 500;
   c_near constant interval := interval '1 second';
+  -- A platform's column may round its times.
+  c_from constant mdm.aa_audit_log.occurred_at%type := p_sent_at;
   v_id bigint;
 begin
   if mdm._is_stand_in('aa_audit_log') then
     v_id := mdm._first_audit_id(p_sent_at);
     return (
-      select mdm._audited_login(a.session_role, a.payload)
+      select mdm._audited_login(a.session_role::name, a.payload)
       from (select n.* from mdm.aa_audit_log n where n.id between v_id - c_near_rows and v_id + c_near_rows offset 0) a
       where a.occurred_at >= p_sent_at
         and a.object_type = 'signal' and a.payload ->> 'signal' = p_key and a.tenant_id is not distinct from p_tenant_id
@@ -72,9 +74,9 @@ begin
       limit 1);
   end if;
   return (
-    select mdm._audited_login(a.session_role, a.payload)
+    select mdm._audited_login(a.session_role::name, a.payload)
     from mdm.aa_audit_log a
-    where a.occurred_at between p_sent_at and p_sent_at + c_near
+    where a.occurred_at between c_from and p_sent_at + c_near
       and a.object_type = 'signal' and a.payload ->> 'signal' = p_key and a.tenant_id is not distinct from p_tenant_id
     order by a.occurred_at
     limit 1);

@@ -52,3 +52,14 @@ parallel safe
 as $$
   select case when p_text ~* '^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$' then p_text::uuid end;
 $$;
+
+-- Returns the created_at of a row, or NULL unless that is a time with a zone. The contract does not ask for this
+-- column, so a platform's table may lack it, or have it with any type.
+create or replace function mdm._created_at(p_row jsonb)
+returns timestamptz
+language sql
+stable
+parallel safe
+as $$
+  select substring(p_row ->> 'created_at' from '^[0-9]{4}-..-..T.*[+-][0-9:]+$')::timestamptz;
+$$;

@@ -37,7 +37,7 @@ begin
   end if;
   update mdm.aa_import i
   set status = 'failed',
-    error = mdm._describe_abandonment(i, (v_last_jobs ->> i.id::text)::bigint),
+    error = mdm.cut_bytes(mdm._describe_abandonment(i, (v_last_jobs ->> i.id::text)::bigint), 8192),
     -- NULL: this pass has not started, so a replay starts it
     rows_total = case when i.status = 'running' then i.rows_total end,
     completed_at = clock_timestamp()

@@ -164,11 +164,12 @@ def test_invalid_arguments_are_refused(monitor, which):
         call(monitor, "list_emails", **which)
 
 
-def test_platforms_tables_need_no_time_or_reason(conn, tenant):
+@pytest.mark.parametrize("change", ["drop created_at", "alter created_at type timestamp using '2020-01-01 12:00'"])
+def test_platforms_tables_need_no_time_or_reason(conn, tenant, change):
     job_id = send(conn, tenant, {ADA: "550 unknown user"})
     suppress(conn, tenant, ADA, "bounce")
     with conn.transaction(force_rollback=True):
-        conn.execute("alter table mdm.aa_email_log drop created_at; alter table mdm.aa_email_suppression drop reason")
+        conn.execute(f"alter table mdm.aa_email_log {change}; alter table mdm.aa_email_suppression drop reason")
         enqueued_at = value(conn, "select created_at from mdm.aa_job where id = %s", job_id)
         assert listed(conn, "at", "suppression", address=ADA) == [(enqueued_at, "")]
 
