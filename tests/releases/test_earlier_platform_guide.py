@@ -48,7 +48,8 @@ def test_platform_upgrades_with_the_printed_statement_and_can_go_back(tmp_path):
             "update mdm.ddm_entity_type_attribute set sortable = true where attribute_key = 'population'",
         )
         platform.drain()
-        assert [each["status"] for each in platform.unfinished()] == ["dlq", "failed"]  # as they were moved
+        unfinished = platform.unfinished()
+        assert [each["status"] for each in unfinished] == ["dlq", "failed"], str(unfinished)  # as they were moved
         assert platform.subjects() == ["was pending", "was running"]
         assert sorted(each.body["type"] for each in platform.consumer.received) == ["new", "was pending"]
         assert platform.column("select index_status::text from mdm.ddm_entity_type_attribute where sortable") == [

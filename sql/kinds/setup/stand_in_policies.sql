@@ -26,6 +26,9 @@ begin
       where p.polrelid = c.oid) policies (ours, total, drops)
     where pg_get_userbyid(c.relowner) in ('mdm_platform', 'mdm_entity_owner')
       and policies.ours = policies.total
+      -- The guide of 0.15.0 reports each dispatch with such a function, which any policy would make fail.
+      and not (t.name = 'aa_webhook_delivery' and exists (
+        select from pg_catalog.pg_proc f where f.proconfig @> '{row_security=off}' and f.prosrc ~ t.name))
       and case when c_is_wanted then policies.ours < 2 or not c.relrowsecurity else policies.ours > 0 end
   loop
     call pg_temp.run_with_retries(format('call pg_temp.lock_table(%1$L); %3$s'
