@@ -12,7 +12,7 @@ set jit = off
 as $$
 declare
   c_max_pending constant int := 10000;
-  v_bound uuid[] := mdm.bound_tenants();
+  v_bound uuid[] := array_replace(mdm.bound_tenants(), mdm._tenant_or_nil(null), null);
   v_pending int := 0;
 begin
   perform mdm.require_visible_rows('{aa_tenant}');

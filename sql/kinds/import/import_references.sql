@@ -12,9 +12,10 @@ as $$
   select mdm.require_visible_rows('{ddm_entity_type_attribute}');
 
   select coalesce(jsonb_object_agg(a.attribute_key, a.type_id), '{}')
-  from mdm._references_of(p_entity_type_id) a;
+  from mdm._references_of(p_entity_type_id) a
+  where not mdm._is_foreign_type(p_entity_type_id);
 $$;
 
 comment on function mdm.import_references(uuid) is
   'Returns the reference_type_id of each attribute of an entity type that has one, by attribute_key. The object is '
-  'empty for an unknown type.';
+  'empty for an unknown type, or another tenant''s.';

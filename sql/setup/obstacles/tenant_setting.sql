@@ -27,7 +27,7 @@ begin
       cross join lateral concat(pg_get_expr(p.polqual, c.oid), pg_get_expr(p.polwithcheck, c.oid)) e (text)
       where c.relnamespace = to_regnamespace('mdm')
         and c.relrowsecurity
-        and p.polname not in ('aa_job_tenant', 'aa_job_schedule_tenant')
+        and p.polname not in ('aa_job_all', 'aa_job_tenant', 'aa_job_schedule_tenant')
         and (e.text ~* 'tenant' or (c.relname = 'aa_tenant' and e.text ~ '[[:<:]]id[[:>:]]')))
     select min(t.name), array_agg(distinct lower(s.name[1])) filter (where s.name is not null)
     into v_policy, v_settings
