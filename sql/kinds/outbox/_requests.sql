@@ -15,7 +15,12 @@ as $$
   select w.*
   from (select null::jsonb, null::int) absent (headers, max_concurrency)
   cross join lateral (
-    select e.tenant_id::uuid, e.url::text, e.secret::text, e.enabled::boolean, e.failures::int,
+    select e.tenant_id::uuid,
+      -- A pasted URL loses the white space around it, and the line breaks and invisible characters in it.
+      regexp_replace(e.url::text collate ucs_basic,
+        E'^[^!-~]+|[\\t\\n\\r\\u200b\\ufeff]|'
+        '[\\s\\u00a0\\u2000-\\u200f\\u2028-\\u202f\\u2060\\u3000\\ufeff]+$', '', 'g'),
+      e.secret::text, e.enabled::boolean, e.failures::int,
       e.paused_until::timestamptz,
       case when pg_typeof(headers) = 'jsonb'::regtype then to_jsonb(headers) end,
       case when pg_typeof(max_concurrency) = 'int'::regtype and to_jsonb(max_concurrency) > '0'

@@ -15,7 +15,7 @@ as $$
       then concat(u.parts[1], case when u.parts[2] is not null then '...@' end, u.parts[3], u.parts[4])
     else u.parts[1] || u.parts[3] || case when u.parts[4] not in ('', '/') then '/...' else '' end
   end
-  from regexp_match(p_url, '^([A-Za-z]+://)([^/?#]*@)?([^/?#]*)(.*)$') u (parts);
+  from regexp_match(p_url, '^[^!-~]*([A-Za-z]+://)([^/?#]*@)?([^/?#]*)(.*)$') u (parts);
 $$;
 
 comment on function mdm.visible_url(text) is
