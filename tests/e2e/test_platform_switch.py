@@ -13,8 +13,10 @@ from devkit.demo.hooks import answer
 from doclogins import INSTALLER
 from hostplatform.database import NORD, CommandError, running_platform
 from hostplatform.manual import ADOPTION, PREPARE, ROLES, SWITCH, Files, go_back, guide, recipes, search_vectors
+from jobrunner import schema
 from jobrunner.kinds import HANDLERS
 from runnerkit import eventually, run
+from servers.cluster import ROOT
 
 ASIDE, MIGRATE, CONNECT = SWITCH
 OLD_OPEN_JOBS = "select job_kind::text from mdm.aa_job where status in ('pending', 'running') order by 1"
@@ -44,7 +46,6 @@ def strict_files():
         "Import tables that do not fit",
     )
     files = Files([*guide("Adopt again"), *search_vectors(), *ADOPTION, *guide("Go back"), *extras])
-    files.leave_out("connect.sql", "trigger aa_import_bulk_import")
     [own_kinds] = recipes("Your own kinds")
     files.replace("connect.sql", "do $$ begin", own_kinds.text + "do $$ begin")
     return files
@@ -160,12 +161,14 @@ def application_cannot_use_what_was_made_for_the_jobs(platform):
 
 
 def platform_can_recreate_triggers_and_replace_its_functions(platform):
-    [triggers] = guide("Add the triggers")
+    triggers = platform.column("""select replace(pg_get_triggerdef(oid), 'CREATE', 'CREATE OR REPLACE') from pg_trigger
+        where tgname ~ '^ddm_'""")
+    assert len(triggers) == 3
     functions = """select pg_get_functiondef(oid) from pg_proc
         where proname in ('feed_outbox', 'report_dispatch', 'weighted_vector', 'copy_entity_key')"""
     definitions = platform.column(functions)
     assert len(definitions) == 4
-    platform.execute(platform.dsn("platform"), *definitions, *triggers.text.split("\n\n")[-3:])
+    platform.execute(platform.dsn("platform"), *definitions, *triggers)
 
 
 def test_platform_switches_goes_back_and_switches_again(platform):
@@ -288,8 +291,8 @@ def test_trigger_fills_a_mandatory_column_of_the_audit_log(platform):
 
 
 @contextmanager
-def traffic(platform):
-    """Let writers lock the platform's tables in opposite orders. Any error of theirs fails the test."""
+def traffic(platform, writers=(slice(None), slice(None, None, -1))):
+    """Let writers lock the platform's tables, by default in opposite orders. Any error of theirs fails the test."""
     statements = [
         f"insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes) values ({NORD}, 'good', 4)",
         "update mdm.ddm_entity_type_attribute set required = required where false",
@@ -309,30 +312,46 @@ def traffic(platform):
                         stopped.wait(0.02)
 
     with ThreadPoolExecutor() as pool:
-        writers = [pool.submit(write, ordered) for ordered in (statements, statements[::-1])]
+        running = [pool.submit(write, statements[which]) for which in writers]
         try:
             yield
         finally:
             stopped.set()
-            for writer in writers:
+            for writer in running:
                 writer.result()
 
 
-def test_platform_with_nothing_to_rename_keeps_running(platform):
+def prepare_fitting_files(platform):
     platform.load("fitting.sql")
     steps = [
         block
         for block in ADOPTION
         if block not in guide("Set your own tables aside", "Feed the outbox", "Move your jobs")
     ]
-    files = Files([*steps, *recipes("An outbox like ours", "An audit log with another name")])
+    files = Files([*steps, *recipes("An audit log with another name")])
     files.leave_out("prepare.sql", r"on mdm\.aa_job|on mdm\.aa_outbox_event")
     with platform.copy("rehearsal") as rehearsal:
         files.rehearse(rehearsal)
 
+
+def test_plain_sql_installs_beside_writers_in_one_transaction(platform):
+    prepare_fitting_files(platform)
+    platform.shell(PREPARE)
+    with traffic(platform, writers=(slice(None), slice(2, None, -1))):
+        platform.execute(platform.dsn(INSTALLER), schema.plain_sql())
+        eventually(lambda: platform.column("select id from mdm.aa_job where job_kind = 'virus_scan'"))
+
+
+@pytest.mark.parametrize(
+    "migrate",
+    [MIGRATE, pytest.param(f'psql "$INSTALLER_DSN" -f {ROOT}/sql/install.sql', marks=pytest.mark.release)],
+    ids=["migrate", "psql"],
+)
+def test_platform_with_nothing_to_rename_keeps_running(platform, migrate):
+    prepare_fitting_files(platform)
     uploads = "select count(*) from mdm.ddm_attachment"
     with traffic(platform):
-        for command in PREPARE, MIGRATE, *[CONNECT.replace("--single-transaction", "")] * 2:
+        for command in PREPARE, migrate, *[CONNECT.replace("--single-transaction", "")] * 2:
             platform.shell(command)
             before = platform.column(uploads)
             eventually(lambda before=before: platform.column(uploads) > before)

@@ -31,6 +31,7 @@ create table mdm.aa_principal_tenant (
 create table mdm.aa_audit_log (
   id bigint generated always as identity, occurred_at timestamptz, action mdm.audit_action, actor_principal_id uuid,
   session_role name, tenant_id uuid, object_type text, object_id text, payload jsonb, hash bytea);
+create table mdm.aa_email_suppression (tenant_id uuid, address text);
 """
 # Its master data has the columns of our stand-ins and more.
 ACME_OBJECTS = ("index_status", "ddm_entity_type", "ddm_entity_type_attribute", "ddm_entity")

@@ -58,6 +58,7 @@ DECISIONS = """
 alter table mdm.aa_audit_log alter column tenant_id drop not null;
 alter table mdm.ddm_entity alter column created_by set default gen_random_uuid();
 create unique index on mdm.ddm_entity (tenant_id, entity_type_id, entity_key);
+create view mdm.aa_email_suppression as select null::uuid as tenant_id, address from mdm.blocked_address;
 """
 CURABLE_BY_HEADING = {
     "The engine": [
@@ -84,6 +85,7 @@ CURABLE_BY_HEADING = {
         "table mdm.ddm_entity lacks a unique index on (tenant_id, entity_type_id, entity_key), for all rows",
     ],
     "email_send": [
+        "mdm.aa_email_suppression is missing",
         "enum mdm.email_status lacks sending",
         "column mdm.aa_email_log.refused (boolean) is missing",
         "table mdm.aa_email_log lacks a unique index on (job_id, recipient)",
@@ -173,7 +175,7 @@ def test_first_installation_lists_everything_and_its_sql_clears_the_way(pg_serve
     reports = refusals(pg_server.server, empty_dsn)
     for report in reports:
         assert_lists(report, CURABLE_BY_HEADING)
-        assert "has 20 obstacles" in report
+        assert "has 21 obstacles" in report
         assert "`jobrunner migrate --engine`" in report
     for no_roles in (False, True):
         for report in refusals(pg_server.server, empty_dsn, engine_only=True, no_roles=no_roles):
@@ -189,7 +191,7 @@ def test_first_installation_lists_everything_and_its_sql_clears_the_way(pg_serve
     for statement in renames_in(reports[0]):
         conn.execute(statement)
     left = refusal(schema.check, empty_dsn)
-    assert "has 3 obstacles" in left
+    assert "has 4 obstacles" in left
     assert 'See "Soft deletion"' in left
     assert re.findall(r".*drop not null;", left) == [f"  -- {DECISIONS.splitlines()[1]}"]
     assert sql_in(left) == []
@@ -199,8 +201,8 @@ def test_first_installation_lists_everything_and_its_sql_clears_the_way(pg_serve
     assert value(conn, "select status from mdm.platform_aa_job") == "queued"
     assert value(conn, "select mdm.platform_enqueue_job('a', '{}') + mdm.get_job(1, 2, 3, 4)") == 6
     [summary] = [message for message in caplog.messages if "stand-ins" in message]
-    used = "aa_audit_log, aa_email_log, aa_principal, aa_tenant, ddm_entity, ddm_entity_type"
-    assert f"platform: {used}. It creates empty stand-ins for these: aa_email_suppression, aa_import," in summary
+    used = "aa_audit_log, aa_email_log, aa_email_suppression, aa_principal, aa_tenant, ddm_entity, ddm_entity_type"
+    assert f"platform: {used}. It creates empty stand-ins for these: aa_import," in summary
     caplog.clear()
     assert schema.check(empty_dsn).current
     assert "stand-ins" not in caplog.text
@@ -240,6 +242,7 @@ def test_installer_that_owns_nothing_hears_what_the_owner_must_run(own_server):
         admin.execute(
             f"""{ACME} create type mdm.audit_action as enum ('job_done');
             create table mdm.aa_tenant (id uuid primary key, name text, metadata jsonb);
+            create table mdm.aa_email_suppression (tenant_id uuid, address text);
             create table mdm.aa_principal (id uuid primary key, name text, kind text, role_name name)"""
         )
         for flags in ([], ["--check"]):
@@ -284,6 +287,7 @@ def test_sequence_of_another_owner_stops_only_a_first_installation(own_server, c
             reset role;
             set role "Shop Owner";
             create type mdm.audit_action as enum ();
+            create view mdm.aa_email_suppression as select null::uuid as tenant_id, '' as address where false;
             reset role;
             alter table mdm.aa_audit_log add column action mdm.audit_action, owner to "Shop Owner";"""
         )

@@ -23,3 +23,8 @@ begin
   end if;
 end
 $ids$;
+
+-- Asks the cleanup for the last steps of a first installation: see platform_triggers.sql.
+insert into mdm.aa_cleanup_position (task, binding, resume_at)
+select 'installation', 0, '{}'
+where current_setting('mdm.has_kinds', true) = 'false';

@@ -1,5 +1,5 @@
 -- Tells a first installation beside other people's tables which of them it uses, and which stand-ins it creates.
--- Otherwise nobody would notice that a table with another name, such as a suppression list, is ignored.
+-- Otherwise nobody would notice that a table with another name, such as an audit log, is ignored.
 do $$
 declare
   c_our_names constant text[] := regexp_split_to_array(

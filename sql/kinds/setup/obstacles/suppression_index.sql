@@ -1,13 +1,15 @@
 -- Finds a platform's suppression list that each mail would read whole, for lack of an index.
 -- It asks the planner, which also sees through a view. The expressions are those of mdm._suppression_reason.
+set mdm.suppression_key = E'lower(regexp_replace(%s::text collate ucs_basic, E''[\\\\s\\\\u00a0\\\\u2000-\\\\u200f'
+  '\\\\u2028-\\\\u202f\\\\u205f\\\\u2060\\\\u3000\\\\ufeff]'', '''', ''g''))';
+
 do $add$ begin perform set_config('mdm.checks_of_kinds', current_setting('mdm.checks_of_kinds') || $check$
 
 do $$
 declare
   c_long constant int := 1000;  -- entries, which take about a millisecond to read
   c_probe constant text := 'probe@mdm.invalid';
-  c_spelling constant text := E'lower(regexp_replace(%s::text collate ucs_basic, E''[\\\\s\\\\u00a0\\\\u2000-\\\\u200f'
-    '\\\\u2028-\\\\u202f\\\\u205f\\\\u2060\\\\u3000\\\\ufeff]'', '''', ''g''))';
+  c_spelling constant text := current_setting('mdm.suppression_key');
   c_list constant regclass := to_regclass('mdm.aa_email_suppression');
   v_key text := c_spelling;
   v_plan jsonb;
