@@ -46,12 +46,17 @@ def register_cities(conn: Connection) -> UUID:
 
 
 def stage(
-    conn: Connection, file: Any, key: str | list[str] = "code", *, merge: bool | None = None, **options: Any
+    conn: Connection,
+    file: Any,
+    key: str | list[str] = "code",
+    *,
+    merge: bool | None = None,
+    exact_keys: bool = False,
+    **options: Any,
 ) -> UUID:
     source = io.BytesIO(file) if isinstance(file, bytes) else file
-    return import_file(
-        conn, source, tenant="Acme", entity_type="city", key=key, merge=merge, options=ReadOptions(**options)
-    ).import_id
+    settings = {"key": key, "merge": merge, "exact_keys": exact_keys, "options": ReadOptions(**options)}
+    return import_file(conn, source, tenant="Acme", entity_type="city", **settings).import_id
 
 
 def imported(conn: Connection, file: Any, **options: Any) -> list[str | None]:

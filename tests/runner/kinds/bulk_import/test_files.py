@@ -138,9 +138,9 @@ def test_import_file_joins_the_transaction_and_needs_no_trigger(
     assert nothing_is_stored(conn)
 
 
-def test_apostrophe_before_digits_stays_in_the_key(conn, tenant):
+def test_apostrophe_before_digits_is_removed_from_a_new_key(conn, tenant):
     imported(conn, b"code,name\n'007,Bond\n")
-    assert list(entities(conn, tenant)) == ["'007"]
+    assert list(entities(conn, tenant)) == ["007"]
 
 
 def test_booleans_may_be_in_any_main_language_of_excel(conn, tenant):

@@ -7,6 +7,7 @@ from factories.jobs import call, make_tenant, value
 from factories.uploads import claimed_import, entities, outcomes, run_chunks
 
 STORED = ["ber", "BER", " par\t", "Zu\u0308rich", "\ufeffRom\xa0", "a b", "ab", "25", "250", "7", "7.0", "8.00"]
+STORED += ["c\xa0d", "e  f", "g 6\u200e", "h i", "h\xa0i"]
 AMBIGUOUS = "entity_key matches several entities: spell it exactly like one of them"
 # The given key, whether its column is padded, and the key that is written or the error.
 CASES = [
@@ -16,6 +17,19 @@ CASES = [
     ("zürich\u2003", False, "Zu\u0308rich"),
     ("rom", False, "\ufeffRom\xa0"),
     ("A B", False, "a b"),
+    ("a\u202fb\u200e", False, "a b"),
+    ("\u202aa  b\u202c", False, "a b"),
+    ("a\nb", False, "a b"),
+    ("a\u200bb", False, "ab"),
+    ("a\u200cb", False, "a\u200cb"),
+    ("C D", False, "c\xa0d"),
+    ("e f", False, "e  f"),
+    ("g\xa06", False, "g 6\u200e"),
+    ("G 6\u200e", False, "g 6\u200e"),
+    ("H I", False, "h i"),
+    ("H\xa0I", False, "h\xa0i"),
+    ("h\u2009i", False, AMBIGUOUS),
+    ("new\xa01\u200f", False, "new 1"),
     ("2500", False, "2500"),
     ("250.00", False, "250.00"),
     ("25.00", True, "25"),
