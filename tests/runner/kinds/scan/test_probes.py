@@ -16,7 +16,7 @@ from jobrunner.kinds.scan.clamd import Clamd, ClamdSettings
 from jobrunner.kinds.scan.handler import virus_scan
 from jobrunner.kinds.scan.probes import PROBES, Probes
 from jobrunner.kinds.scan.scanner import ScannerUnavailable
-from runnerkit import drain
+from runnerkit import drain, eventually
 from servers.clamd_settings import AS_INSTALLED, CONFIGURATION
 
 ALERTS = {"AlertEncrypted": "yes", "AlertExceedsMax": "yes"}
@@ -27,6 +27,12 @@ slow = pytest.mark.slow
 def scan(address, content=b"harmless", **variables):
     settings = ClamdSettings.from_environ({"JOBRUNNER_CLAMD": str(address), **variables})
     return Clamd(settings).scan([content], len(content))
+
+
+def assert_findings(clamd, number):
+    log = clamd.with_name("log")
+    eventually(lambda: log.read_text().count("FOUND") >= number)  # a finding can reach the log after its answer
+    assert log.read_text().count("FOUND") == number
 
 
 def marker_behind(size_bytes):
@@ -68,7 +74,7 @@ def test_probes_can_be_turned_off_to_accept_encrypted_files():
 def test_threads_of_a_process_send_each_probe_once():
     with running_clamd() as clamd, ThreadPoolExecutor(8) as pool:
         assert list(pool.map(scan, [clamd] * 16)) == [None] * 16
-        assert clamd.with_name("log").read_text().count("FOUND") == 3
+        assert_findings(clamd, 3)
 
 
 def test_probe_that_has_passed_is_not_repeated_while_another_fails():
@@ -76,7 +82,7 @@ def test_probe_that_has_passed_is_not_repeated_while_another_fails():
         for _ in range(3):
             with pytest.raises(RateLimited):
                 scan(clamd)
-        assert clamd.with_name("log").read_text().count("FOUND") == 1
+        assert_findings(clamd, 1)
 
 
 def test_probe_that_clamd_cannot_scan_starts_a_cool_down(monkeypatch):
