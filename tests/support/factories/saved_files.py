@@ -3,6 +3,7 @@
 import csv
 import io
 import random
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import date, timedelta
 
@@ -15,7 +16,7 @@ from jobrunner.kinds.bulk_import import ImportFileError, ReadOptions, import_fil
 TYPES = {"name": "text", "size": "text", "group": "text", "price": "number", "tax": "number", "since": "date"}
 HEADER = ["code", *TYPES]
 NAMES = ["Bolt M6", "Nut, zinc plated", 'Pipe 1/2"', "Größe; Süd", "Two\nlines", "Code", "name"]
-# Formats that only decorate a number.
+# Formats that only decorate a number or a key. A text keeps the percent sign.
 COSMETIC = ["General", "0", "#,##0", "#,##0.00", "0%", "0.00E+00", '"$"#,##0', r"#\ ##0", "#,##0;#,##0", '0,"k"']
 PREAMBLES = [
     [],
@@ -34,6 +35,7 @@ class SavedFile:
     entities: dict = field(default_factory=dict)
     # The options that its author would pass if a message named them. A file without any must be read as it is.
     answers: dict = field(default_factory=dict)
+    size_of: Callable = str
 
 
 def register_products(conn):
@@ -63,7 +65,7 @@ def saved_file(seed):
     top = [*preamble, [chance.choice([str, str.upper, str.title])(name) for name in HEADER]]
     key_of = (_save_workbook if seed % 2 else _save_csv)(chance, saved, top, rows)
     for row in rows:
-        values = {"size": str(row["size"]), "since": row["since"] and row["since"].isoformat()}
+        values = {"size": saved.size_of(row["size"]), "since": row["since"] and row["since"].isoformat()}
         saved.entities[key_of(row["code"])] = {name: row[name] for name in TYPES} | values
     return saved
 
@@ -106,6 +108,8 @@ def _save_workbook(chance, saved, top, rows):
     if key_format not in COSMETIC and key_of is str:
         saved.answers["unformatted"] = ["code"]
     size_format, price_format = chance.choice(COSMETIC), chance.choice([*COSMETIC, "0.0"])
+    if size_format == "0%":
+        saved.size_of = lambda size: f"{size * 100:.10g}%"
     has_remarks = chance.random() < 0.2
     if has_remarks:
         saved.answers["ignore_unknown"] = True
