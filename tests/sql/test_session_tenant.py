@@ -7,6 +7,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
+from factories.entities import add_entities, make_type, run_reindexes, set_searchable, stale
 from factories.jobs import Connection, claim, claim_one, enqueue, ids, make_kind, make_tenant, status, value
 from jobrunner import schema
 from servers.cluster import running_server
@@ -194,3 +195,14 @@ def test_application_creates_a_tenant_only_while_it_acts_for_none(world):
     assert value(world.session("app"), "select mdm.create_tenant(gen_random_uuid())") is True
     with pytest.raises(psycopg.Error, match="may not create one"):
         world.session("app", world.ours).execute("select mdm.create_tenant(gen_random_uuid())")
+
+
+def test_attribute_that_one_tenants_session_changes_is_reindexed_for_all_who_share_it(world):
+    world.conn.execute("grant select, update on mdm.ddm_entity_type_attribute to app")
+    thing = make_type(world.conn, world.kind, searchable=["name"])
+    for tenant in world.ours, world.theirs:
+        add_entities(world.conn, tenant, thing, [{"name": "secret"}])
+    set_searchable(world.session("app", world.ours), thing, "name", False)
+    assert stale(world.conn) == 2
+    run_reindexes(world.session("runner"))
+    assert stale(world.conn) == 0

@@ -75,7 +75,7 @@ def _reindex_afar(bench: Bench, rows: int, sigma: float, commit: str) -> float:
         delay_proxy(bench, ROUND_TRIP_SECONDS, sigma=sigma) as far,
     ):
         _insert(conn, scope, rows, NARROW)
-        rebuilt = _request_reindex(conn, scope)
+        rebuilt = _request_reindex(conn)
         with bench.runner(far.dsn(conn.info.dbname), kinds="reindex", commit=commit):
             wait_until(lambda: rebuilt() > 0, 60, "the first chunk", poll_seconds=SAMPLE_SECONDS)
             first = rebuilt()
@@ -92,7 +92,7 @@ def _import_changes(bench: Bench, rows: int, has_reindex: bool, commit: str) -> 
         _insert(conn, scope, rows, NARROW)
         _upload(conn, scope, rows, NARROW)
         if has_reindex:
-            _request_reindex(conn, scope)
+            _request_reindex(conn)
         with bench.runner(dsn, kinds="bulk_import,reindex", commit=commit) as runner:
             return [follow(conn, runner, lambda: number_of(conn, IMPORTED), rows).rate()]
 
@@ -113,7 +113,7 @@ def _write_beside_gin_indexes(bench: Bench, rows: int, commit: str) -> list[floa
 
         _upload(conn, scope, rows, WIDE)
         imported = measure("bulk_import", lambda: number_of(conn, IMPORTED))
-        return imported + measure("reindex", _request_reindex(conn, scope))
+        return imported + measure("reindex", _request_reindex(conn))
 
 
 @contextmanager
@@ -161,8 +161,9 @@ def _upload(conn: Connection, scope: Scope, rows: int, width: int) -> None:
         )
 
 
-def _request_reindex(conn: Connection, scope: Scope) -> Callable[[], int]:
+def _request_reindex(conn: Connection) -> Callable[[], int]:
     """Make every vector stale, request a reindex, and return a function that reads its progress."""
     conn.execute("update mdm.ddm_entity_type_attribute set searchable = true where attribute_key = 'a2'")
-    [(job_id,)] = conn.execute("select mdm.request_reindex(%s, 'item')", scope[:1]).fetchall()
+    # For all tenants, so that the job of the changed attribute leaves its work to this one.
+    [(job_id,)] = conn.execute("select mdm.request_reindex(null, 'item')").fetchall()
     return lambda: number_of(conn, REBUILT.format(job_id))

@@ -82,12 +82,12 @@ def run_jobs(bench: Bench, rows: int, *, random_ids: bool) -> EntityJobs:
             imported.cpu_seconds += import_pace.cpu_seconds
 
         with measuring(conn) as no_change:
-            no_change.cpu_seconds = _reindex(bench, dsn, conn, scope, rows).cpu_seconds
+            no_change.cpu_seconds = _reindex(bench, dsn, conn, rows).cpu_seconds
         with _reader_and_writer(dsn, scope, rows) as waits_before:
             Event().wait(1 if bench.quick else 5)
         conn.execute(MAKE_SEARCHABLE)
         with measuring(conn) as reindexed, _reader_and_writer(dsn, scope, rows) as waits_meanwhile:
-            reindex_pace = _reindex(bench, dsn, conn, scope, rows)
+            reindex_pace = _reindex(bench, dsn, conn, rows)
             reindexed.cpu_seconds = reindex_pace.cpu_seconds
         return EntityJobs(import_pace, imported, no_change, reindex_pace, reindexed, waits_before, waits_meanwhile)
 
@@ -100,13 +100,14 @@ def run_reindexes(bench: Bench, rows: int, vector_function: str | None) -> tuple
         _stage(conn, "staged", None, rows)
         conn.execute(sql.SQL(UPSERT).format(sql.NULL), scope)  # the trigger computes the vectors
         settle(conn)
-        no_change = _reindex(bench, dsn, conn, scope, rows)
+        no_change = _reindex(bench, dsn, conn, rows)
         conn.execute(MAKE_SEARCHABLE)
-        return no_change.cpu_seconds, _reindex(bench, dsn, conn, scope, rows).cpu_seconds
+        return no_change.cpu_seconds, _reindex(bench, dsn, conn, rows).cpu_seconds
 
 
-def _reindex(bench: Bench, dsn: str, conn: Connection, scope: Scope, rows: int) -> Pace:
-    [(job_id,)] = conn.execute("select mdm.request_reindex(%s, %s)", (scope[0], TYPE)).fetchall()
+def _reindex(bench: Bench, dsn: str, conn: Connection, rows: int) -> Pace:
+    # For all tenants, so that the job of a changed attribute leaves its work to this one.
+    [(job_id,)] = conn.execute("select mdm.request_reindex(null, %s)", (TYPE,)).fetchall()
     with bench.runner(dsn, kinds="reindex") as runner:
         return follow(conn, runner, lambda: number_of(conn, REBUILT.format(job_id)), rows)
 

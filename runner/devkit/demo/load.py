@@ -144,16 +144,15 @@ def _is_searchable(conn: psycopg.Connection[Any], type_key: str, key: str) -> bo
 
 
 def enqueue(conn: psycopg.Connection[Any]) -> list[int]:
-    """Enqueue one reindex a tenant and type that has rows, in the steward's name; gives the ids of the jobs.
+    """Request a reindex of each type that has rows, in the steward's name; gives the ids of the jobs.
 
-    Where one of the tenant and type still waits, that one does this work too.
+    The new vector function needs them. The jobs that the steward's changes have enqueued leave their work to these.
     """
     rows = conn.execute(
-        """select mdm.request_reindex(s.tenant_id, s.type_key, p_actor_principal_id => %s)
-           from (select distinct e.tenant_id, t.type_key
-                 from mdm.ddm_entity e
-                 join mdm.ddm_entity_type t on t.id = e.entity_type_id
-                 order by 1, 2) s""",
+        """select mdm.request_reindex(null, t.type_key, p_actor_principal_id => %s)
+           from mdm.ddm_entity_type t
+           where exists (select from mdm.ddm_entity e where e.entity_type_id = t.id)
+           order by t.type_key""",
         [STEWARD],
     ).fetchall()
     return [row[0] for row in rows]

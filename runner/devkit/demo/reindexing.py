@@ -36,7 +36,7 @@ def prepare(conn: psycopg.Connection[Any], entities: Iterable[Entity]) -> list[i
     load.use_folded_search(conn)
     show.changes(load.mark_searchable(conn))
     job_ids = load.enqueue(conn)
-    show.step("enqueue", f"{len(job_ids)} reindex jobs, one per tenant and type")
+    show.step("enqueue", f"{len(job_ids)} reindex jobs, one per type")
     return job_ids
 
 

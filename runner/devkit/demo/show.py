@@ -32,15 +32,15 @@ def changes(made: Iterable[Change]) -> None:
 
 def results(scopes: Sequence[Scope], seconds: float) -> None:
     """Print the jobs, row by row, with their sums."""
-    header = ("job", "tenant", "type", "status", "registered", "rebuilt", "changed", "correct", "chunks", "seconds")
+    header = ("job", "type", "status", "registered", "rebuilt", "changed", "correct", "chunks", "seconds")
     lines = [
-        (str(s.job_id), s.tenant, s.type_key, s.status, f"{s.registered:,}", f"{s.rebuilt:,}", f"{s.changed:,}",
+        (str(s.job_id), s.type_key, s.status, f"{s.registered:,}", f"{s.rebuilt:,}", f"{s.changed:,}",
          f"{s.right:,}", str(s.chunks), f"{s.seconds:.2f}")
         for s in scopes
     ]  # fmt: skip
     columns = zip(*((s.registered, s.rebuilt, s.changed, s.right, s.chunks) for s in scopes), strict=True)
     sums = [f"{sum(column):,}" for column in columns] or ["0"] * 5
-    table(header, [*lines, ("", "all", "", "", *sums, f"{seconds:.2f}")], numbers=(0, *range(4, 10)))
+    table(header, [*lines, ("", "all", "", *sums, f"{seconds:.2f}")], numbers=(0, *range(3, 9)))
     done = sum(s.status == "done" for s in scopes)
     rows = sum(s.rebuilt for s in scopes)
     print(f"\n{done} of {len(scopes)} jobs done in {seconds:.1f} s, {rows / max(seconds, 0.001):,.0f} rows per second")
@@ -51,7 +51,7 @@ def failures(scopes: Sequence[Scope]) -> int:
     bad = [scope for scope in scopes if not scope.complete]
     for s in bad:
         why = f": {s.last_error}" if s.last_error else ""
-        print(f"FAILED   job {s.job_id}, {s.type_key} of {s.tenant}: {s.status}, "
+        print(f"FAILED   job {s.job_id}, {s.type_key}: {s.status}, "
               f"{s.registered:,} registered, {s.rebuilt:,} rebuilt, {s.right:,} correct{why}")  # fmt: skip
     return len(bad)
 
@@ -64,7 +64,7 @@ def found(query: str, total: int, hits: Sequence[Hit], seconds: float) -> None:
 
 def trail(scope: Scope, rows: Sequence[AuditRow]) -> None:
     """Print the audit trail of a job."""
-    print(f"\naudit    of job {scope.job_id}, {scope.type_key} of {scope.tenant}")
+    print(f"\naudit    of job {scope.job_id}, {scope.type_key}")
     table(
         None, [(f"{r.occurred_at:%H:%M:%S.%f}"[:-3], r.action, f"by {r.actor}", f"as {r.session_role}") for r in rows]
     )

@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 
 from factories.attachments import attach
-from factories.entities import make_type, set_searchable
+from factories.entities import make_type
 from factories.jobs import Connection, make_kind, make_tenant, rows
 from factories.outbox import make_event
 from factories.uploads import upload_many
@@ -17,7 +17,7 @@ WRITES: dict[str, Callable[[Connection, UUID, UUID], object]] = {
     "outbox_dispatch": lambda conn, tenant, thing: make_event(conn, tenant),
     "bulk_import": lambda conn, tenant, thing: upload_many(conn, tenant, thing, 1),
     "virus_scan": lambda conn, tenant, thing: attach(conn, tenant, "a.txt", 3),
-    "index_sync": lambda conn, tenant, thing: set_searchable(conn, thing, "name"),
+    "index_sync": lambda conn, tenant, thing: conn.execute("update mdm.ddm_entity_type_attribute set sortable = true"),
     "gin_backfill": lambda conn, tenant, thing: conn.execute(
         "update mdm.ddm_entity_type set is_external_source_target = true"
     ),

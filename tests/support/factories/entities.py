@@ -10,7 +10,7 @@ from uuid import UUID
 import psycopg
 from psycopg.types.json import Jsonb
 
-from factories.jobs import Row, call, rows, value
+from factories.jobs import Row, call, claim, finish, rows, value
 
 Connection = psycopg.Connection[Any]
 # 4,000 characters that do not compress, and so do not fit a B-tree.
@@ -85,6 +85,19 @@ def chunk(conn: Connection, claimed: Row, limit: int | None = None) -> Row:
     """Run one chunk of a claimed reindex."""
     [done] = call(conn, "reindex_chunk", job_id=claimed["id"], lease_no=claimed["lease_no"], limit=limit)
     return done
+
+
+def run_reindexes(conn: Connection, limit: int | None = None) -> list[int]:
+    """Run the due reindexes to their ends, and return how many rows each has visited."""
+    visited = []
+    while claimed := claim(conn):
+        chunks = [chunk(conn, claimed[0], limit)]
+        while not chunks[-1]["is_last"]:
+            assert chunks[-1]["blocked_by"] is None
+            chunks.append(chunk(conn, claimed[0], limit))
+        finish(conn, claimed[0])
+        visited.append(sum(each["rows_rebuilt"] for each in chunks))
+    return visited
 
 
 def progress(conn: Connection, job_id: int) -> Row | None:

@@ -12,8 +12,8 @@ from factories.jobs import Connection, audit, rows, value
 
 
 def jobs_of(conn: Connection) -> list[tuple[Any, ...]]:
-    """What was enqueued, oldest first: kind, type, key; and forget it."""
-    found = rows(conn, "select * from mdm.aa_job order by id")
+    """What was enqueued besides reindexes, oldest first: kind, type, key; and forget it."""
+    found = rows(conn, "select * from mdm.aa_job where job_kind <> 'reindex' order by id")
     conn.execute("delete from mdm.aa_job")
     return [(row["job_kind"], UUID(row["payload"]["entity_type_id"]), row["payload"]["attribute_key"]) for row in found]
 
