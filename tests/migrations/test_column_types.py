@@ -128,7 +128,8 @@ def test_installed_platform_can_follow_the_recipe_where_our_views_use_the_column
 
     drop_our_views(platform, "aa_webhook_delivery.last_error", "aa_outbox_event.created_at")
     platform.execute("alter table mdm.aa_webhook_delivery alter last_error type text")
-    platform.execute(recipes("Change the type of a column")[1].text.split("\n\n")[1].replace("UTC", "Europe/Berlin"))
+    conversion = recipes("Change the type of a column")[1].text.split("\n\n")[1].replace("UTC", "Europe/Berlin")
+    platform.execute(conversion.replace("ddm_entity", "aa_outbox_event").replace("updated_at", "created_at"))
     schema.migrate(empty_dsn)
     assert platform.execute(views).fetchall() == before
     assert value(platform, "select created_at from mdm.aa_outbox_event") == datetime(2026, 1, 15, 12, tzinfo=UTC)
