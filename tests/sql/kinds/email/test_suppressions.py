@@ -20,6 +20,7 @@ LISTS = {
         TABLE.format("varchar(200)")
         + """alter table mdm.aa_email_suppression enable row level security;
         create policy own on mdm.aa_email_suppression using (tenant_id = current_setting('app.tenant')::uuid);
+        create function mdm.tenant_setting() returns text return null;
         create policy mdm_jobs on mdm.aa_email_suppression to mdm_owner using (true)""",
         INTO_TABLE,
     ),
