@@ -1,7 +1,6 @@
 """On an adopted platform, the application acts for Nord, and names Süd's objects in everything that it may use."""
 
 import re
-from contextlib import suppress
 
 import psycopg
 import pytest
@@ -117,10 +116,7 @@ def platform(tmp_path_factory):
             "drop type mdm.import_status, mdm.import_row_status",
             "alter table mdm.ddm_entity_type add tenant_id uuid",
         )
-        files = Files([*ADOPTION, *recipes("An audit log with another name")])
-        with suppress(AssertionError):
-            files.leave_out("connect.sql", "trigger aa_import_bulk_import")
-        files.rehearse(platform)
+        Files([*ADOPTION, *recipes("An audit log with another name")]).rehearse(platform)
         platform.add_operators()
         platform.execute(
             platform.dsn(INSTALLER),
