@@ -13,6 +13,7 @@ from jobrunner.kinds.bulk_import.table import Malformed, Row, Table, joined, num
 
 # One or two words, unlike the value of a report's filter or the explanation in a legend.
 NAME_LIKE: Final = re.compile(r"[^\W\d]\S*( \S+)?")
+CONVINCING_NAMES: Final = 3  # a list of fields may well have a row with two, such as name,Code
 LOOKALIKE: Final = "the row looks like a header with other columns: import each table from a file of its own"
 
 
@@ -56,7 +57,7 @@ class LaterHeaders:
         self._keys = matcher.key_positions(table.header)
         self._names = folded_names(table.header)
         self._known = matcher.known_names(table.header)
-        self._lookalike: Row | None = None  # the first row that resembles a header with other columns
+        self._lookalike: Row | None = None  # the first row that may head other columns
 
     def without_repeats(self, rows: list[Row]) -> list[Row]:
         """Drop repetitions of the header. Raises ImportFileError for a header with other columns above further rows."""
@@ -68,11 +69,11 @@ class LaterHeaders:
         kept = rows
         if len(found) > 1 or self._matcher.key_names <= found:
             kept = list(filter(None, map(self._checked, rows)))
-        if self._lookalike and not self._matcher.header_line:
+        if self._lookalike:
             line, cells = self._lookalike
             # A last row heads nothing, so it only rejects itself, unless its key is the name of the key column.
-            if rows[-1][0] > line or self._names_key(cells):
-                raise _second_header(self._table.header_line, line, cells)
+            if rows[-1][0] > line or (self._names_key(cells) and not self._matcher.header_line):
+                raise _second_header(self._table.header_line, line, cells, may_be_data=not self._moves_columns(cells))
         return kept
 
     def _checked(self, row: Row) -> Row | None:
@@ -90,13 +91,25 @@ class LaterHeaders:
             return row
         if self._matcher.names_same_columns(cells, self._table.header):
             return None
-        self._lookalike = self._lookalike or row
+        moves_columns = self._moves_columns(cells)
+        if moves_columns or not self._matcher.header_line:
+            self._lookalike = self._lookalike or row
         if not self._matcher.header_line:
             return line, Malformed(cells, f"{LOOKALIKE}; if it is data, pass --header-line with the real header's line")
         # --header-line says that such a row is data. But it may have been passed only to skip a title.
-        if self._names_key(cells) and self._table.recorded is None:
+        if moves_columns or (self._names_key(cells) and self._table.recorded is None):
             return line, Malformed(cells, f"{LOOKALIKE}; if it is data, import the rejects file with --header-line 1")
         return row
+
+    def _moves_columns(self, cells: Sequence[Any]) -> bool:
+        """Whether a row is a header beyond doubt, below which values would reach the wrong attributes."""
+        names = self._known.intersection(folded_names(cells))
+        if self._table.recorded is not None or not self._matcher.key_names <= names:
+            return False
+        pairs = zip(map(str, cells), self._table.header, strict=False)
+        identity = self._matcher.identity
+        is_moved = any(fold(cell) in names and identity(cell) != identity(name) for cell, name in pairs)
+        return is_moved and (len(names) >= CONVINCING_NAMES or self._names_key(cells))
 
     def _names_key(self, cells: Sequence[Any]) -> bool:
         return {fold(str(cells[at])) for at in self._keys if at < len(cells)} == self._matcher.key_names
@@ -110,9 +123,10 @@ def folded_names(cells: Iterable[Any]) -> list[str]:
     return names
 
 
-def _second_header(first: int, second: int, cells: Sequence[Any]) -> ImportFileError:
+def _second_header(first: int, second: int, cells: Sequence[Any], *, may_be_data: bool = True) -> ImportFileError:
+    as_data = f"or --header-line {first} if it is data, " if may_be_data else ""
     return ImportFileError(
         f"line {second} is a header with other columns than line {first} "
         f"({listed([str(cell) for cell in cells if cell])}): pass --header-line {second} to skip the lines above it, "
-        f"or --header-line {first} if it is data, or import each table from a file of its own"
+        f"{as_data}or import each table from a file of its own"
     )

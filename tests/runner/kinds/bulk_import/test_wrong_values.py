@@ -250,6 +250,20 @@ def test_second_header_is_rejected_although_the_first_is_given(conn, rejects):
     assert imported(conn, rejects(), header_line=1) == [None]
 
 
+@pytest.mark.parametrize("header", ["code,ean,name", "Name,Code,EAN", "code,name,twin", "code,ean"])
+@pytest.mark.parametrize("header_line", [None, 2])
+def test_rows_below_a_header_that_moves_columns_are_not_read_under_the_first(conn, header, header_line):
+    content = f"Title\ncode,name,ean\na,Ann,1\n{header}\nb,2,Bob\n".encode()
+    with pytest.raises(ImportFileError, match=r"line 4 is a header .* above it, or import each table"):
+        imported(conn, content, header_line=header_line)
+
+
+def test_rows_below_a_translated_header_are_read(conn):
+    errors = imported(conn, b"code,name,ean,stock\nCode,Name,EAN,Bestand\na,Ann,1,2\n", header_line=1)
+    assert "looks like a header" in errors[0]
+    assert values(conn, "stock") == {"a": 2}
+
+
 # -- percentages
 
 
