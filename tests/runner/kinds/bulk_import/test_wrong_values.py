@@ -98,10 +98,17 @@ def test_cell_is_rejected_until_it_is_corrected(conn, rejects, form, column, cel
     assert values(conn, "name")["a"] == "New"
 
 
-@pytest.mark.parametrize("text", ["2E5", "1E+12", "1.00E+12", "1.5E+03", "6.02E+23", "Null", "null", "NULL AG"])
+@pytest.mark.parametrize("text", ["2E5", "1.00E+12", "1.5E+03", "6.02E+23", "Null", "null", "NULL AG"])
 def test_text_that_resembles_a_marker_is_stored(conn, text):
     imported(conn, saved([["code", "name"], [f"key {text}", text], ["Null", "Mr"]], "csv"))
     assert values(conn, "name") == {f"key {text}": text, "Null": "Mr"}
+
+
+def test_code_is_rejected_whatever_digits_it_has_lost(conn):
+    codes = {"a": f"{1000000123456:G}", "b": f"{61109010140000071219812874:G}"}
+    assert codes == {"a": "1E+12", "b": "6.1109E+25"}
+    errors = imported(conn, saved([["code", "ean"], *codes.items()], "csv"))
+    assert ["has rounded" in error for error in errors] == [True, True]
 
 
 def test_long_number_that_ends_in_zero_is_exact_beside_another_exact_one(conn):
