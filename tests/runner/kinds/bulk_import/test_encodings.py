@@ -62,9 +62,17 @@ def test_failing_line_is_quoted_and_counted_across_blocks():
 def test_mixed_file_gets_no_advice_that_would_garble_its_good_lines(bad_line, good_line, encoding):
     lines = {bad_line: "a,Köln\n".encode("cp1252"), good_line: "b,Łódź \ufffd\n".encode()}
     assert refusal(b"code,name\n" + lines[2] + lines[3], encoding) == (
-        f"line {bad_line} is not valid utf-8: 'a,K\ufffdln': line {good_line} is UTF-8 ('b,Łódź \ufffd'), "
-        "so correct the lines that are not in a text editor, or export the file again"
+        f"line {bad_line} is not valid utf-8: 'a,K\ufffdln': in UTF-8, line {good_line} reads 'b,Łódź \ufffd'; "
+        "if that is right, the file mixes encodings, so correct it in a text editor or export it again; "
+        'otherwise save the file as "CSV UTF-8" or xlsx'
     )
+
+
+@pytest.mark.parametrize(("words", "code_page"), [(["Gdańsk", "SPÓŁKA"], "cp1250"), (["北京", "水"], "gbk")])
+def test_code_page_with_a_line_that_is_utf8_by_accident_gets_a_remedy(words, code_page):
+    message = refusal("code,name\na,{}\nb,{}\n".format(*words).encode(code_page))
+    assert "in UTF-8, line 3 reads" in message
+    assert message.endswith('otherwise save the file as "CSV UTF-8" or xlsx')
 
 
 @pytest.mark.parametrize(
