@@ -154,6 +154,15 @@ def test_null_is_a_text_in_a_file_with_another_way_to_say_no_value(conn):
     assert values(conn, "name") == {"a": "NULL", "b": "NULL", "c": None}
 
 
+@pytest.mark.parametrize(("marker", "ean"), [("", r"\N"), (r"\N", None)])
+def test_null_stays_a_text_in_a_row_that_is_rejected_for_another_cell(conn, rejects, marker, ean):
+    imported(conn, b"code,name,ean,capital\na,NULL,1,maybe\n", null=[marker])
+    assert "--null" not in imported(conn, rejects())[0]
+    assert imported(conn, rejects(capital="yes", ean=r"\N")) == [None]
+    assert values(conn, "name") == {"a": "NULL"}
+    assert values(conn, "ean") == {"a": ean}
+
+
 def test_apostrophes_are_removed_once(conn, rejects):
     imported(conn, b"code,ean,stock,sizes,capital\na,'4006381333931,'-5,'038,maybe\n")
     imported(conn, rejects(capital="yes"))
