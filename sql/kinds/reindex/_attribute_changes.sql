@@ -13,7 +13,8 @@ begin
   then
     return true;
   end if;
-  return exists (select from mdm.ddm_entity e where e.entity_type_id = p_entity_type_id);
+  -- The editor waits for this. A search by the type alone may read the whole table, whereas the walk is bounded.
+  return (select w.ids <> '{}' or not w.is_last from mdm._walk_entities(null, p_entity_type_id, '{}', 1000) w);
 end
 $$;
 
@@ -30,8 +31,8 @@ as $$
 $$;
 
 -- Returns whether a job of mdm._enqueue_type_reindex can leave its work to another reindex of its type in all tenants.
--- That job must not have begun, so that it will visit every row after this job's change. Thus a migration that changes
--- thirty attributes in thirty transactions costs one pass. A requested job always makes its own pass.
+-- That job must be due and not have begun, so that it will soon visit every row. Thus a migration that changes thirty
+-- attributes in thirty transactions costs one pass. A requested job always makes its own pass.
 -- Its idempotency key equals its lock key, whereas mdm.enqueue_shared_job appends the transaction.
 create or replace function mdm._is_reindex_covered(p_job mdm.aa_job)
 returns boolean
@@ -48,6 +49,7 @@ begin
       and j.tenant_id is null
       and j.job_kind = 'reindex'
       and j.status = 'pending'
+      and coalesce(j.due_at, j.available_at) <= statement_timestamp()
       and j.idempotency_key ^@ j.lock_key
       and not exists (select from mdm.aa_job_step s where s.job_id = j.id));
 end

@@ -113,6 +113,25 @@ def test_request_for_all_tenants_makes_the_only_pass(conn, thing, entity):
     assert stale(conn) == 0
 
 
+def test_job_that_is_not_due_does_not_stand_in(conn, thing, entity):
+    set_searchable(conn, thing, "name", False)
+    later = value(conn, "select mdm.request_reindex(null, 'thing')")
+    conn.execute("update mdm.aa_job set available_at = now() + interval '6 h' where id = %s", [later])
+    assert run_reindexes(conn) == [1]
+    assert words(conn, entity) == set()
+
+
+def test_new_type_does_not_read_the_other_types_entities(conn, tenant, thing):
+    read = "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relname = 'ddm_entity'"
+    add_entities(conn, tenant, thing, [ENTITY] * 300)
+    with conn.transaction(force_rollback=True):
+        conn.execute("drop index mdm.ix_ddm_entity_entity_type; analyze mdm.ddm_entity")
+        before = value(conn, read)
+        make_type(conn, "new", searchable=["name"])
+        assert value(conn, read) - before < 100
+        assert reindexes(conn) == []
+
+
 def test_request_for_one_tenant_does_not_stand_in_for_the_others(conn, tenant, thing, entity):
     add_entities(conn, make_tenant(conn), thing, [ENTITY])
     set_searchable(conn, thing, "note")
