@@ -58,6 +58,15 @@ def test_neither_an_edit_nor_a_request_touches_them_before_the_choice(platform, 
     assert words(platform, entity) < expected
 
 
+def test_edit_before_the_choice_warns_the_editor(platform):
+    notices = []
+    platform.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    platform.execute(OWN_TRIGGER)
+    thing, _ = add_screws(platform)
+    set_searchable(platform, thing, "name", False)
+    assert notices == ["the change of attribute name enqueues no reindex, because no vector function is chosen"]
+
+
 def test_reindex_of_an_empty_table_chooses_nothing(platform):
     platform.execute(OWN_TRIGGER)
     enqueue(platform)
