@@ -18,9 +18,10 @@ declare
 begin
   -- In both queries, "is true" keeps the planner from reading all of the tenant's addresses.
   if c_view ~ ' lower[(][^ ]+[)] AS address[,[:space:]]' and c_view !~ 'UNION' then
-    -- The index behind such a view has the white space too, so look up the usual paddings.
+    -- The index behind such a view has the white space too, so look up the usual paddings, also beside a space.
     v_spellings := c_address || array(
-      select unnest(array[c_address || p.pad, p.pad || c_address, p.pad || c_address || p.pad])
+      select unnest(array[c_address || p.pad, p.pad || c_address, p.pad || c_address || p.pad,
+        c_address || ' ' || p.pad, ' ' || c_address || p.pad])
       from unnest(c_pads) p (pad));
     return (
       select coalesce(to_jsonb(s) ->> 'reason', '')

@@ -9,6 +9,7 @@ from jobrunner import schema
 from jobrunner.errors import SchemaError
 
 USUAL = ["{}", "{} ", " {}", " {} ", "{}  ", "{}\t", "\t{}", "{}\n", "{}\r", "{}\r\n", "{}\u00a0", "\u200b{}"]
+USUAL += ["{} \n", "{} \r\n", " {}\n", "{}   "]
 UNUSUAL = ["   {}\t \n", "\ufeff{}\u200e", "\u202a{}\u202c\u3000"]
 BEHIND = "create table mdm.blocked (tenant_id uuid, email text, lifted_at timestamptz);"
 VIEW = BEHIND + "create view mdm.aa_email_suppression as select tenant_id, {} as address from mdm.blocked b"
