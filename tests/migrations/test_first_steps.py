@@ -195,6 +195,17 @@ def test_events_that_the_platform_has_closed_are_not_posted(platform, fresh_dsn)
     assert posted(platform) == ["pending", "was pending"]
 
 
+@pytest.mark.parametrize(("column", "done"), [("varchar(9) default 'NEW'", "'SENT'"), ("int default 0", "1")])
+def test_events_with_the_default_status_are_still_to_be_posted(platform, fresh_dsn, column, done):
+    platform.execute(f"alter table mdm.aa_outbox_event add status {column}")
+    platform.execute(EVENT.format("status", "'done'", done))
+    platform.execute(EVENT.format("payload", "'open'", "'{}'"))
+    assert "posted again (1 where" in refusal(fresh_dsn)
+    platform.execute("update mdm.aa_outbox_event set dispatched_at = created_at where event_type = 'done'")
+    schema.migrate(fresh_dsn)
+    assert posted(platform) == ["open"]
+
+
 def test_old_events_without_a_status_stop_a_first_installation(platform, fresh_dsn):
     platform.execute(EVENT.format("created_at", "'old'", "now() - interval '8 days'"))
     platform.execute(EVENT.format("created_at", "'new'", "now()"))

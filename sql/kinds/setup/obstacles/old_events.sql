@@ -6,10 +6,17 @@ do $$
 declare
   c_columns constant name[] := array(
     select a.attname from pg_catalog.pg_attribute a where a.attrelid = to_regclass('mdm.aa_outbox_event'));
+  -- New events get the default, so that means pending too.
+  c_default constant text := (
+    select nullif(lower(substring(pg_get_expr(d.adbin, d.adrelid) from '[^'']+')), 'pending')
+    from pg_catalog.pg_attribute a
+    join pg_catalog.pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
+    where a.attrelid = to_regclass('mdm.aa_outbox_event') and a.attname = 'status');
   c_is_history constant text := concat_ws(' and ',
     case when 'dispatched_at' = any (c_columns) then 'dispatched_at is null' end,
     case when 'planned_at' = any (c_columns) then 'planned_at is null' end,
-    case when 'status' = any (c_columns) then 'lower(status::text) <> ''pending'''
+    case when 'status' = any (c_columns)
+      then format('lower(status::text) not in (%s)', concat_ws(', ', '''pending''', quote_literal(c_default)))
       else 'created_at < now() - interval ''168 hours''' end);
   v_count bigint;
 begin
@@ -30,9 +37,9 @@ begin
   if v_count > 0 then
     perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || jsonb_build_object(
       'kinds', array['outbox_dispatch'],
-      'problem', format('mdm.aa_outbox_event has old events that would be posted again (%s where %s). Stop your '
-        'dispatcher, and set dispatched_at in those that must not be posted, which lets our retention delete them. '
-        'To keep them, see "Set your own tables aside" in the manual.', v_count, c_is_history),
+      'problem', format('mdm.aa_outbox_event has old events that would be posted again (%s where %s). Let your '
+        'dispatcher post those that are due, and stop it. Then set dispatched_at in the old ones, which lets our '
+        'retention delete them. To keep them, see "Set your own tables aside" in the manual.', v_count, c_is_history),
       'stops', 'always'))::text, true);
   end if;
 end
