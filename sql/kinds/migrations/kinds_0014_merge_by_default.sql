@@ -14,8 +14,10 @@ begin
     on conflict (import_id) do nothing;
   end if;
 exception
-  -- The platform's privileges or policies keep us from its table, so it runs no imports.
-  when insufficient_privilege or undefined_object or invalid_text_representation then
+  when lock_not_available or deadlock_detected then
+    raise;
+  -- The platform keeps us from its table, so it runs no imports. Its policy may raise any error.
+  when others then
     null;
 end
 $do$;
