@@ -99,6 +99,14 @@ def test_rejects_replace_only_if_their_source_did(conn, tenant, tmp_path, source
     assert filled(conn, tenant) == expected
 
 
+def test_command_says_that_it_merges_the_rejects_of_a_merge_despite_replace(conn, tenant, dsn, tmp_path):
+    imported(conn, b"code,name,area_km2\na,A,many\n")
+    file = tmp_path / "in.csv"
+    file.write_bytes(corrected_rejects(conn, tmp_path, b"many", b"2"))
+    _, _, err = incli.run(dsn, "import", str(file), "--tenant", "Acme", "--type", "city", "--key", "code", "--replace")
+    assert "warning: --replace has no effect" in err
+
+
 @pytest.mark.parametrize(("given", "expected"), [(None, KEPT), (False, REPLACED)])
 def test_rejects_without_their_options_merge_by_default(conn, tenant, tmp_path, given, expected):
     imported(conn, b"code,name,area_km2\na,A,many\n", merge=False)
