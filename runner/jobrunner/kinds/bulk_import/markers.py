@@ -13,7 +13,7 @@ NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
 ROUNDED_CODE: Final = re.compile(r"(?!1[.,]0+E)[1-9](([.,]\d+)?E\+0?(1[1-9]|2[01])|[.,]\d{4,}E\+0?[23]\d)")
 GUARDED: Final = re.compile(
     # Digits, as in '4006381333931, but not the years '98 and '98/99.
-    r"'(?!\d\d( ?[-/] ?(\d\d|\d{4})?)?$)\d[\d .,/-]*"
+    r"'(?!\d\d( ?[-/] ?(\d\d|\d{4})?)?$)\d[\d \xa0\u202f.,/-]*"
     # What a spreadsheet would take for a formula, as in '+49 30 1234, but not a quotation such as '+' or '-'.
     r"|'( *[-=+@\uff0b\uff0d\uff1d\uff20]|[\t\r\n])[^']*(\b'\b[^']*)*"
 )
