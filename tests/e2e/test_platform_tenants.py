@@ -65,7 +65,7 @@ AIMED = {
 }
 # The others need not tell Süd anything either: they serve the whole queue, or jobs of a sort that Süd has not.
 GENERAL = {
-    "": """check_job_invariants close_batches compact_outbox expire_jobs first_job_at
+    "": """active_tenant_setting check_job_invariants close_batches compact_outbox expire_jobs first_job_at
         give_up_deliveries is_bound_login isolation_problems job_backlog job_forecast job_incidents job_metrics
         job_overview job_rates job_runners job_schema_revision job_schema_version job_stats job_warnings purge_jobs
         recover_stale_jobs require_isolation require_visible_rows resolve_waits restore_seed_rows run_schedules

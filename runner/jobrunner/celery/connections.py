@@ -33,6 +33,13 @@ from jobrunner.platforms import wait_for_sockets
 T = TypeVar("T")
 
 MAX_IDLE_CONNECTIONS: Final = 4
+# False unless the platform has a tenant setting.
+IS_RESTRICTED: Final = "select mdm.narrow_tenants(null) is not null"
+TENANT_SETTING: Final = """
+    select name, current_setting(name, true)
+    from mdm.active_tenant_setting() name
+    where current_setting(name, true) <> ''
+"""
 
 _NEVER: Final = threading.Event()
 _pinned: Final[ContextVar[Any]] = ContextVar("pinned_connection", default=None)
@@ -153,7 +160,7 @@ class Connections:
         if any(getattr(block, "_from_testcase", False) for block in of_django.atomic_blocks):
             return nullcontext(of_django)
         # An idle connection of ours would keep Django from dropping a test database.
-        return closing(connect(detect(Target(self.dsn())), "celery"))
+        return _beside_django(connect(detect(Target(self.dsn())), "celery"), of_django)
 
     @contextmanager
     def many_writes(self) -> Iterator[None]:
@@ -250,6 +257,30 @@ def _borrow_from_django(of_django: Any) -> Iterator[Any]:
         of_django.connection.close()
         of_django.close()
         raise RoleDropped from error
+
+
+@contextmanager
+def _beside_django(connection: psycopg.Connection[Any], of_django: Any) -> Iterator[Any]:
+    """Lend a new connection that acts for the same tenant as Django's open transaction, and then close it."""
+    with closing(connection):
+        is_restricted = connection.execute(IS_RESTRICTED).fetchone() == (True,)
+        setting = _tenant_setting(of_django) if is_restricted else None
+        if setting is None:
+            yield connection
+            return
+        with connection.transaction():  # a pooler would pass a session's setting on to other clients
+            connection.execute("select set_config(%s, %s, true)", setting)
+            yield connection
+
+
+def _tenant_setting(of_django: Any) -> Any:
+    """Return the name and value of the setting, or None if it is empty, or the transaction has failed."""
+    raw = of_django.connection
+    if raw is None or of_django.needs_rollback or raw.info.transaction_status == psycopg.pq.TransactionStatus.INERROR:
+        return None
+    with of_django.cursor() as cursor:
+        cursor.execute(TENANT_SETTING)
+        return cursor.fetchone()
 
 
 def _is_due_to_dropped_role(error: BaseException, connection: Any) -> bool:

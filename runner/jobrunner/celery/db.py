@@ -34,6 +34,9 @@ FATE_OF_ENQUEUE: Final = f"""
     select case
       when pg_xact_status(a.xid::xid8) = 'in progress' then 'open'
       when exists (select from mdm.get_job(a.job_id)) then 'committed'
+      when pg_xact_status(a.xid::xid8) = 'committed'
+        and coalesce(a.tenant_id, '00000000-0000-0000-0000-000000000000') <> all (mdm.narrow_tenants(null))
+        then 'hidden'
       else 'gone'
     end {ARGUMENTS}"""
 HAS_FIXED_SNAPSHOT: Final = f"select current_setting('transaction_isolation') <> 'read committed' {ARGUMENTS}"
@@ -174,9 +177,9 @@ class Database:
         """Return whether an operator has cancelled a job."""
         return bool(self._read(IS_CANCELLED, job_id=job.id)[0])
 
-    def fate_of_enqueue(self, job_id: int, xid: str) -> str | None:
-        """Return whether the transaction that enqueued a job is `open` or `committed`, or the job is `gone`."""
-        return next(iter(self._read(FATE_OF_ENQUEUE, job_id=job_id, xid=xid)), None)
+    def fate_of_enqueue(self, job_id: int, xid: str, tenant_id: str | None) -> str | None:
+        """Return whether a job's enqueue is `open` or `committed`, or the job is `gone` or `hidden` by its tenant."""
+        return next(iter(self._read(FATE_OF_ENQUEUE, job_id=job_id, xid=xid, tenant_id=tenant_id)), None)
 
     def has_fixed_snapshot(self) -> bool:
         """Return whether values are read in a transaction that sees nothing new."""

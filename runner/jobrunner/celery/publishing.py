@@ -54,6 +54,7 @@ class Enqueue(NamedTuple):
 
     job_id: int
     xid: str
+    tenant_id: str | None
     thread: threading.Thread
 
 
@@ -152,11 +153,16 @@ class Publisher:
         one_by_xid = {each.xid: (each, task_id) for task_id in task_ids if (each := self._joined.get(task_id))}
         for enqueue, task_id in one_by_xid.values():
             with self._database.polling():
-                fate = self._database.fate_of_enqueue(enqueue.job_id, enqueue.xid)
+                fate = self._database.fate_of_enqueue(enqueue.job_id, enqueue.xid, enqueue.tenant_id)
             if fate == "open" and enqueue.thread is threading.current_thread() and not is_ready(task_id):
                 return (
                     f"task {task_id} cannot start until your transaction commits: commit before .get(), or send it"
                     ' with job_options={"transactional": False}'
+                )
+            if fate == "hidden" and is_ours:
+                return (
+                    f"the result of task {task_id} is hidden, because this connection does not act for its tenant:"
+                    " see docs/reference/celery.md#tenants-and-secrets"
                 )
             if fate == "gone" and not is_ready(task_id):
                 return f"task {task_id} will never run: it was rolled back, or its job was deleted"
@@ -228,7 +234,7 @@ class Publisher:
             if iscoroutine(answer):
                 answer.close()
             raise TypeError(".delay() cannot await an asynchronous connection: let `connection` return None for it")
-        enqueue = Enqueue(answer[0], answer[1], threading.current_thread())
+        enqueue = Enqueue(answer[0], answer[1], outgoing.message.options.get("tenant_id"), threading.current_thread())
         with self._lock:
             self._joined.update(dict.fromkeys([outgoing.message.id, *task_ids(followers)], enqueue))
             while len(self._joined) > REMEMBERED_TASKS:
