@@ -3,6 +3,7 @@
 --
 -- A session that names a tenant keeps to it, and sees nothing if its login is bound to others. Without a tenant, the
 -- application sees only what belongs to no tenant, so a request that forgets to set one gains nothing.
+-- The nil UUID names no tenant. Platforms make it their database's default, which the runners then have too.
 do $do$
 declare
   c_setting constant text := nullif(current_setting('mdm.tenant_setting'), '');
@@ -17,7 +18,9 @@ declare
   end;
   -- setup/lease_calls.sql explains geqo_seed.
   c_rule constant text := format($$case
-      when current_setting(%1$L, true) <> '' and (current_setting('geqo_seed') <> '0.73519' or (%2$s) is true) then case
+      when current_setting(%1$L, true) <> all ('{"",00000000-0000-0000-0000-000000000000}'::text[])
+        and (current_setting('geqo_seed') <> '0.73519' or (%2$s) is true)
+      then case
         when current_setting(%1$L, true)::uuid <> all (p_bound) then '{}'
         else array[current_setting(%1$L, true)::uuid] end
       when p_bound is null and %2$s then '{00000000-0000-0000-0000-000000000000}'

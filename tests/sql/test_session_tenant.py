@@ -80,6 +80,11 @@ def test_without_a_tenant_the_application_sees_no_tenants_jobs_and_others_see_al
     assert world.seen_by(world.session("ops")) == set(world.jobs)
 
 
+def test_nil_uuid_names_no_tenant(world):
+    assert world.seen_by(world.session("app", UUID(int=0))) == {None}
+    assert len(claim(world.session("runner", UUID(int=0)), world.kind, limit=10)) == len(world.jobs)
+
+
 def test_connection_follows_each_change_of_its_tenant_with_a_prepared_statement(world):
     app = world.session("app")
     query = "select j.job_id from unnest(%s::bigint[]) i, mdm.get_job(i) j"
@@ -170,8 +175,21 @@ def test_stand_in_keeps_to_the_tenant_and_its_trigger_enqueues_for_none(world):
     assert app.execute("select from mdm.aa_outbox_event").fetchall() == []
     with pytest.raises(psycopg.errors.InsufficientPrivilege, match="row-level security"):
         world.session("app", world.ours).execute(insert, (world.theirs,))
-    dispatches = world.conn.execute("select tenant_id from mdm.aa_job where job_kind = 'outbox_dispatch'")
-    assert dispatches.fetchall() == [(None,), (None,)]
+    query = "select tenant_id from mdm.aa_job where job_kind = 'outbox_dispatch' and id > %s"
+    assert world.conn.execute(query, (world.jobs[world.ours],)).fetchall() == [(None,), (None,)]
+
+
+def test_trigger_of_a_bound_login_enqueues_for_the_tenant_that_it_acts_for(world):
+    world.conn.execute("create role region login in role mdm_producer; grant insert on mdm.aa_outbox_event to region")
+    world.conn.execute(
+        """with p as (insert into mdm.aa_principal (name, role_name) values ('region', 'region') returning id)
+           insert into mdm.aa_principal_tenant select id, unnest(%s) from p""",
+        ([world.ours, world.theirs],),
+    )
+    insert = "insert into mdm.aa_outbox_event (tenant_id, event_type, object_type) values (%s, 'made', 'thing')"
+    for tenant in world.ours, world.theirs:
+        world.session("region", tenant).execute(insert, (tenant,))
+        assert value(world.conn, "select tenant_id from mdm.aa_job order by id desc limit 1") == tenant
 
 
 def test_another_tenants_entity_type_is_unknown(world):
@@ -189,6 +207,10 @@ def test_another_tenants_entity_type_is_unknown(world):
     app.execute(upload, (world.ours, types["ours"]))
     with pytest.raises(psycopg.Error, match=f"entity type {types['theirs']} does not exist"):
         app.execute(upload, (world.ours, types["theirs"]))
+    world.conn.execute("grant insert on mdm.ddm_entity to app; grant select on mdm.ddm_entity_type_attribute to app")
+    assert value(app, "select mdm.searchable_keys_for_writer(%s)", types["ours"]) == []
+    with pytest.raises(psycopg.Error, match=f"entity type {types['theirs']} does not exist"):
+        value(app, "select mdm.searchable_keys_for_writer(%s)", types["theirs"])
 
 
 def test_application_creates_a_tenant_only_while_it_acts_for_none(world):
