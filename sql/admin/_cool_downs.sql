@@ -66,7 +66,7 @@ begin
   if v_bound is not null and (not p_per_tenant or p_tenant_id <> all (v_bound)) then
     raise exception using errcode = 'MJ007',
       message = format('%s may end only the cool-downs of its own tenants', session_user),
-      hint = 'Use a login that is not bound to tenants.';
+      hint = mdm._binding_hint('Use a login that is not bound to tenants.');
   end if;
 
   for v_ended in

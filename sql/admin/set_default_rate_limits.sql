@@ -39,7 +39,7 @@ begin
   end if;
   if p_tenant_id <> all (mdm.bound_tenants()) then
     raise exception using errcode = 'MJ007', message = format('this login is not bound to tenant %s', p_tenant_id),
-      hint = 'Use a login that is bound to this tenant, or to none.';
+      hint = mdm._binding_hint('Use a login that is bound to this tenant, or to none.');
   end if;
   select coalesce(t.metadata, '{}') into v_metadata from mdm.aa_tenant t where t.id = p_tenant_id for no key update;
   if not found or jsonb_typeof(v_metadata) <> 'object' then

@@ -19,7 +19,7 @@ begin
     raise exception using errcode = 'MJ007',
       message = format('%s may not change the retention of a table', session_user),
       detail = 'The login is bound to tenants, and the table is shared by all tenants.',
-      hint = 'Use a login that is not bound to tenants.';
+      hint = mdm._binding_hint('Use a login that is not bound to tenants.');
   elsif not exists (select from mdm.aa_job_retention r where r.table_name = p_table_name) then
     raise exception using errcode = 'MJ005', message = format('table %L has no retention setting', p_table_name),
       hint = 'Pass a table_name from mdm.table_retention(). For jobs, use mdm.set_job_kind.';

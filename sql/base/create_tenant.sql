@@ -10,7 +10,7 @@ begin
   if mdm.bound_tenants() <> array[mdm._tenant_or_nil(null)] then
     raise exception using errcode = 'MJ007',
       message = format('%I is bound to tenants, and may not create one', session_user),
-      hint = 'Use a login that is bound to no tenant.';
+      hint = mdm._binding_hint('Use a login that is bound to no tenant.');
   end if;
   if not mdm._is_stand_in('aa_tenant') then
     raise exception using errcode = 'MJ007', message = 'mdm.aa_tenant belongs to the platform',

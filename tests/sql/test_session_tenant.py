@@ -124,6 +124,14 @@ def test_enqueue_must_match_the_sessions_tenant(world):
                 app.execute("select mdm.enqueue_jobs(%s)", (batch,))
 
 
+def test_refusals_that_the_setting_causes_name_it(world):
+    for statement in "pause_kind(%s)", f"send_signal(%s, '1', '{world.theirs}')", "create_tenant(md5(%s)::uuid)":
+        with pytest.raises(psycopg.Error, match=f"restricted because app.tenant_id is {world.ours}"):
+            world.session("app", world.ours).execute(f"select mdm.{statement}", (world.kind,))
+    with pytest.raises(psycopg.Error, match=r"app\.tenant_id is not set.*a login without mdm_producer"):
+        world.session("app").execute("select mdm.pause_kind(%s)", (world.kind,))
+
+
 def test_worker_that_names_a_tenant_claims_only_its_jobs(world):
     assert ids(claim(world.session("runner", world.ours), world.kind, limit=10)) == [world.jobs[world.ours]]
 
