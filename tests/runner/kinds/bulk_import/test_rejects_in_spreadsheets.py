@@ -13,7 +13,7 @@ import pytest
 from factories.cities import corrected_rejects, imported, register_cities, stored
 from factories.jobs import make_tenant, value
 from factories.uploads import add_attribute, claimed_import, run_chunks
-from jobrunner.kinds.bulk_import import ReadOptions, db, import_file
+from jobrunner.kinds.bulk_import import ReadOptions, db, import_file, preview_file
 from jobrunner.kinds.bulk_import.export import export_rejects
 from jobrunner.kinds.bulk_import.rejects import GUARD, WRONG_WIDTH, _guard
 from servers.cluster import missing
@@ -65,6 +65,13 @@ def test_corrected_key_may_keep_its_apostrophe(conn, tmp_path, typed, key):
     imported(conn, b"code,name\n4711,Other\n007,Other\n004711,\n")
     assert imported(conn, corrected_rejects(conn, tmp_path, b"'004711,", f"{typed},New".encode())) == [None]
     assert stored(conn, "name") == {"4711": '"Other"', "007": '"Other"', key: '"New"'}
+
+
+@pytest.mark.parametrize(("key", "is_noted"), [("'004711", True), ("'-A", False), ("4711", False)])
+def test_apostrophes_in_rejects_without_their_options_are_noted(conn, key, is_noted):
+    rejects = io.BytesIO(f"import_error,code,name\nname is required,{key},New\n".encode())
+    notes = preview_file(conn, rejects, tenant="Acme", entity_type="city", key="code").notes
+    assert any("has no import_options" in note for note in notes) == is_noted
 
 
 def test_rejects_of_earlier_releases_keep_their_apostrophes(conn):
