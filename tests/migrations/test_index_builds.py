@@ -86,6 +86,7 @@ def test_optional_index_is_built_only_on_a_small_and_idle_stand_in(fresh_dsn, co
 
 def test_index_on_the_spellings_of_keys_is_recognized_on_a_varchar(fresh_dsn, connect):
     conn = connect(dsn=fresh_dsn)
+    conn.execute("drop trigger ddm_entity_search_vector on mdm.ddm_entity")  # a platform's table has none
     conn.execute("alter table mdm.ddm_entity alter entity_key type varchar(200)")
     again = migrate(fresh_dsn)
     assert again.returncode == 0
