@@ -243,6 +243,7 @@ def test_commands_keep_to_the_sessions_tenant(platform):
         ((*upload, "--tenant", str(neighbour.id), "--type", "city"), "no tenant"),
         ((*upload, "--tenant", str(neighbour.id), "--type", "city", "--dry-run"), "no tenant"),
         ((*upload, "--tenant", "Nord", "--type", "classifed"), "city"),
+        ((*upload, "--tenant", str(neighbour.id), "--type", "classifed"), "no tenant but the one that it acts for"),
         (("imports", "show", import_id), "does not exist"),
         (("imports", "rejects", import_id, str(platform.folder / "rejects.csv")), "does not exist"),
     ):
