@@ -24,6 +24,7 @@ from jobrunner.db.connect_failures import RoleDropped
 from jobrunner.db.dsn import FUNCTION_VARIABLE
 from jobrunner.db.dsn_function import Dsn
 from jobrunner.db.reconnect import Backoff, OutageTracker, is_transient
+from jobrunner.db.session_tenant import acting_like
 from jobrunner.deploy.api import dsn_of
 from jobrunner.deploy.django_health import check_at_checkout
 from jobrunner.errors import UsageError
@@ -33,13 +34,6 @@ from jobrunner.platforms import wait_for_sockets
 T = TypeVar("T")
 
 MAX_IDLE_CONNECTIONS: Final = 4
-# False unless the platform has a tenant setting.
-IS_RESTRICTED: Final = "select mdm.narrow_tenants(null) is not null"
-TENANT_SETTING: Final = """
-    select name, current_setting(name, true)
-    from mdm.active_tenant_setting() name
-    where current_setting(name, true) <> ''
-"""
 
 _NEVER: Final = threading.Event()
 _pinned: Final[ContextVar[Any]] = ContextVar("pinned_connection", default=None)
@@ -262,25 +256,9 @@ def _borrow_from_django(of_django: Any) -> Iterator[Any]:
 @contextmanager
 def _beside_django(connection: psycopg.Connection[Any], of_django: Any) -> Iterator[Any]:
     """Lend a new connection that acts for the same tenant as Django's open transaction, and then close it."""
-    with closing(connection):
-        is_restricted = connection.execute(IS_RESTRICTED).fetchone() == (True,)
-        setting = _tenant_setting(of_django) if is_restricted else None
-        if setting is None:
-            yield connection
-            return
-        with connection.transaction():  # a pooler would pass a session's setting on to other clients
-            connection.execute("select set_config(%s, %s, true)", setting)
-            yield connection
-
-
-def _tenant_setting(of_django: Any) -> Any:
-    """Return the name and value of the setting, or None if it is empty, or the transaction has failed."""
     raw = of_django.connection
-    if raw is None or of_django.needs_rollback or raw.info.transaction_status == psycopg.pq.TransactionStatus.INERROR:
-        return None
-    with of_django.cursor() as cursor:
-        cursor.execute(TENANT_SETTING)
-        return cursor.fetchone()
+    with closing(connection), nullcontext() if raw is None or raw.closed else acting_like(connection, raw):
+        yield connection
 
 
 def _is_due_to_dropped_role(error: BaseException, connection: Any) -> bool:
