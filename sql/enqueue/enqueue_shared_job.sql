@@ -51,7 +51,7 @@ end
 $$;
 
 comment on function mdm.enqueue_shared_job(text, jsonb, text) is
-  'Enqueues a job without a tenant, even if the session is bound to tenants, and returns its id. A transaction gets '
-  'one job for each kind and lock key, with its first payload, and waits for no other transaction. Call it in a '
-  'trigger that runs as mdm_owner, after a change to data that tenants share. Errors: MJ003 unknown or disabled kind, '
-  'MJ005 invalid argument, MJ007 the login is bound, but tenants are not isolated.';
+  'Enqueues a job without a tenant, and returns its id, even for a bound session, which enqueue_job refuses with '
+  'MJ007. A transaction gets one job for each kind and lock key, with its first payload, and waits for no other '
+  'transaction. Call it in a trigger that runs as mdm_owner, after a change to data that tenants share. Errors: MJ003 '
+  'unknown or disabled kind, MJ005 invalid argument.';
