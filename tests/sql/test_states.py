@@ -436,7 +436,8 @@ ADMIN_CHANGES: dict[str, Row] = {
 def test_admin_action_is_refused_in_the_wrong_state(conn: Connection, state: str, function: str) -> None:
     job_id = make_job(conn, state)["id"]
     before = snapshot(conn)
-    with refused("MJ004", match=f"job {job_id} is {state} and cannot be {OUTCOMES[function]}"):
+    name = {"failed": "cancelled", "dlq": "dead"}.get(state, state)
+    with refused("MJ004", match=f"job {job_id} is {name} and cannot be {OUTCOMES[function]}"):
         call(conn, function, job_id=job_id)
     assert snapshot(conn) == before
 

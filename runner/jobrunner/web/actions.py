@@ -31,6 +31,9 @@ LEFT_ALONE: Final = {
 }
 NOT_ALLOWED: Final = "This action needs a dashboard started with --changes and a login that has mdm_admin."
 NOT_ALLOWED_MOUNTED: Final = "The application must allow you changes, and its dashboard login needs mdm_admin."
+NOT_ALLOWED_BOUND: Final = (
+    "All tenants share kinds and limits, so this action needs a login that is not bound to tenants."
+)
 PAUSES: Final = {"1": "for an hour", "24": "for a day", "": "until resumed"}
 
 
@@ -128,8 +131,10 @@ def describe(login: Login, verb: str, fields: Mapping[str, str]) -> Action:
     return replace(action, effect=f"{action.effect} {pause_effect(kind, stops_jobs=stops_jobs)}")
 
 
-def not_allowed(login: Login) -> str:
+def not_allowed(login: Login, verb: str) -> str:
     """Say what an action needs."""
+    if verb in ACTIONS and ACTIONS[verb].function in login.who.withheld:
+        return NOT_ALLOWED_BOUND
     return NOT_ALLOWED_MOUNTED if login.user else NOT_ALLOWED
 
 
@@ -154,9 +159,7 @@ def _perform(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     if verb in SIGNAL_STATUSES:
         return _send_signal(login, verb, fields)
     if verb == "recover":
-        runners = runners_to_recover(login, fields)
-        jobs = sum(len(login.act(recover_runner(runner.runner_id, crashed=True))) for runner in runners)
-        return f"{plural(jobs, 'job')} recovered."
+        return _recover(login, runners_to_recover(login, fields))
     if verb == "end-cool-down":
         return _end_cool_down(login, fields["cool_down"], fields["tenant"], fields.get("cooling_key"))
     if verb in ON_ENDPOINTS:
@@ -283,6 +286,17 @@ def _warnings(login: Login, verb: str, job_ids: Sequence[int]) -> list[str]:
     return [f"{line[0].upper()}{line[1:]}." for line in lines]
 
 
+def _recover(login: Login, runners: Sequence[Any]) -> str:
+    outcomes = [job.outcome for each in runners for job in login.act(recover_runner(each.runner_id, crashed=True))]
+    pending, dead = outcomes.count("pending"), outcomes.count("dlq")
+    said = [f"{plural(pending, 'job')} recovered."]
+    if dead:
+        said.append(f"{plural(dead, 'job')} had no attempt left, and moved to the dead letter queue.")
+    if superseded := len(outcomes) - pending - dead:
+        said.append(f"{plural(superseded, 'job')} superseded by a newer job with the same key or schedule.")
+    return " ".join(said)
+
+
 def _change_endpoint(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     endpoint_id, reason = UUID(fields["endpoint"]), fields.get("reason") or None
     if verb == "enable-endpoint":
@@ -336,14 +350,16 @@ def _change_limits(login: Login, verb: str, fields: Mapping[str, str]) -> str:
     if not changes:
         return "Nothing was changed."
     if verb != "limit":
-        login.act(limits.set_limits(stored.name, stored, changes))
+        notices = login.act_with_notices(limits.set_limits(stored.name, stored, changes))
         said = f"The limits of {stored.name} were changed."
         if joined := changes.get("shared_limit"):
             said += f" Its own limits and those of its tenants still apply, but cannot exceed {joined}."
-        return said
-    login.act(limits.set_tenant_limits(UUID(fields["tenant"]), stored.name, changes))
+        return " ".join([said, *notices])
+    notices = login.act_with_notices(limits.set_tenant_limits(UUID(fields["tenant"]), stored.name, changes))
     if changes.keys() == {"max_running"}:
         said = f"This tenant's limit for {stored.name} is now {changes['max_running'] or 'the default'}."
     else:
         said = f"This tenant's limits for {stored.name} were changed."
-    return f"{said} The shared limit {stored.shared_limit} applies as well." if stored.shared_limit else said
+    if stored.shared_limit:
+        said += f" The shared limit {stored.shared_limit} applies as well."
+    return " ".join([said, *notices])

@@ -136,7 +136,7 @@ def _route(path: str) -> tuple[views.View, dict[str, str]] | None:
 
 def _act(visit: Visit, login: Login, verb: str) -> Response:
     if verb not in actions.allowed(login):
-        return trouble(visit, 403, actions.not_allowed(login), login)
+        return trouble(visit, 403, actions.not_allowed(login, verb), login)
     login.said = actions.perform(login, verb, visit.fields)
     return redirect(visit, visit.fields.get("back"))
 
