@@ -33,6 +33,13 @@ groups:
           summary: '{{ $value }} jobs of kind {{ $labels.kind }} crash their process.'
           runbook: 'jobrunner status names one; jobrunner pause {{ $labels.kind }} stops the crashes meanwhile.'
 
+      - alert: DatabaseIsCopy
+        expr: max by (database) (mdm_jobs_warning_copied_database) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: 'No job runs, because the database was renamed or is a copy.'
+          runbook: 'jobrunner status names the original; take over or clear the jobs.'
+
       - alert: RunnersLackConnections
         expr: max by (database) (mdm_jobs_warning_no_connections) > 0
         labels: {severity: critical}

@@ -114,3 +114,27 @@ begin
   return v_function;
 end
 $$;
+
+-- Calls the owner's procedures whose names start with p_prefix.
+-- Each installed part, such as the built-in kinds, brings its own, so the engine need not know the others.
+create or replace function mdm._call_parts(p_prefix text)
+returns void
+language plpgsql
+as $$
+declare
+  v_hook regproc;
+begin
+  for v_hook in
+    select p.oid
+    from pg_catalog.pg_proc p
+    where p.pronamespace = 'mdm'::regnamespace
+      and starts_with(p.proname, p_prefix)
+      and p.prokind = 'p'
+      and p.pronargs = 0
+      and p.proowner = mdm._owner()
+    order by p.proname
+  loop
+    execute format('call %s()', v_hook);
+  end loop;
+end
+$$;

@@ -55,8 +55,6 @@ create or replace function mdm._restore_seed(p_may_wait boolean)
 returns boolean
 language plpgsql
 as $$
-declare
-  v_hook regproc;
 begin
   if not mdm._is_seed_missing() then
     return false;
@@ -70,19 +68,7 @@ begin
         return false;
     end;
   end if;
-  -- Each installed part has a procedure whose name starts with _seed_, so the engine need not know the others.
-  for v_hook in
-    select p.oid
-    from pg_catalog.pg_proc p
-    where p.pronamespace = 'mdm'::regnamespace
-      and starts_with(p.proname, '_seed_')
-      and p.prokind = 'p'
-      and p.pronargs = 0
-      and p.proowner = mdm._owner()
-    order by p.proname
-  loop
-    execute format('call %s()', v_hook);
-  end loop;
+  perform mdm._call_parts('_seed_');
   return true;
 end
 $$;

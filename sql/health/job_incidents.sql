@@ -28,6 +28,8 @@ begin
       where not mdm._is_paused(k, clock_timestamp())),
     crash as materialized (select c.* from mdm._check_crashes() c),
     certain as materialized (
+      select c.* from mdm._check_copy() c
+      union all
       select c.* from crash c
       union all
       select c.* from mdm._check_vanished_runners() c

@@ -334,6 +334,8 @@ tests:
     input_series:
       - series: 'mdm_jobs_warning_crashing{kind="thumbnail", tenant="", instance="a"}'
         values: '_ 3x5'
+      - series: 'mdm_jobs_warning_copied_database{kind="", tenant="", instance="a"}'
+        values: '_ 1x5'
       - series: 'mdm_jobs_warning_no_connections{kind="", tenant="", instance="a"}'
         values: '_ 2x5'
       - series: 'mdm_jobs_warning_skipping_schedule{kind="poll", tenant="", instance="a"}'
@@ -346,6 +348,13 @@ tests:
             exp_annotations:
               summary: '3 jobs of kind thumbnail crash their process.'
               runbook: 'jobrunner status names one; jobrunner pause thumbnail stops the crashes meanwhile.'
+      - eval_time: 1m
+        alertname: DatabaseIsCopy
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: 'No job runs, because the database was renamed or is a copy.'
+              runbook: 'jobrunner status names the original; take over or clear the jobs.'
       - eval_time: 1m
         alertname: RunnersLackConnections
         exp_alerts:

@@ -16,6 +16,7 @@ import psycopg
 from jobrunner.client.server_error import server_error
 from jobrunner.db.call import INCOMPLETE_REMEDY, READ_ONLY_REMEDY, first_line, is_schema_incomplete
 from jobrunner.db.connect_failures import DsnError, is_login_refused, is_server_full
+from jobrunner.errors import COPIED_DATABASE
 from jobrunner.logs import event
 
 T = TypeVar("T")
@@ -28,7 +29,7 @@ LOADING: Final = ("internal_load_library", "incompatible_module_error")
 FULL_SECONDS: Final = 10.0  # a thread that lacks a connection tries again well within this time
 MAX_CAUSES: Final = 100  # logged for one outage
 TIMEOUTS: Final = (psycopg.errors.QueryCanceled, psycopg.errors.LockNotAvailable)
-REPEAT_LOG_SECONDS: Final = 60.0  # between two lines about the same timeout or missing object
+REPEAT_LOG_SECONDS: Final = 60.0  # between two lines about the same timeout, missing object or copy
 LASTING_FAILURES: Final = 5  # in a row, which takes a second or more
 
 
@@ -49,7 +50,7 @@ def interrupted_call(error: psycopg.Error) -> str | None:
 class OutageTracker:
     """Tracks outages for all threads, and logs each cause of an outage once.
 
-    A timeout is not an outage, and neither is a missing table or function.
+    A timeout is not an outage, and neither is a missing table or function, or a copy that refuses claims.
     """
 
     def __init__(self) -> None:
@@ -60,7 +61,7 @@ class OutageTracker:
         self._down_since: float | None = None
         self._back_at = monotonic()
         self._full_at = -inf
-        self._logged_at: dict[str, float] = {}  # by the call that timed out, or the error about a missing object
+        self._logged_at: dict[str, float] = {}  # by the call that timed out, or the error's message
 
     @property
     def cannot_log_in(self) -> bool:
@@ -87,6 +88,10 @@ class OutageTracker:
         if is_schema_incomplete(error):
             if self._start_log_interval(first_line(error)):
                 event(logging.ERROR, "schema_incomplete", error=first_line(error), remedy=INCOMPLETE_REMEDY)
+            return
+        if error.sqlstate == COPIED_DATABASE:
+            if self._start_log_interval(first_line(error)):
+                event(logging.ERROR, "database_is_copy", error=first_line(error), remedy=error.diag.message_hint)
             return
         remedy = READ_ONLY_REMEDY if server_error(error).is_read_only else None
         cause = remedy or re.sub(r"\d+", "", first_line(error))  # a standby's message differs for each statement

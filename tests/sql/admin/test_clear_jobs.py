@@ -29,7 +29,7 @@ def test_login_that_may_call_it_still_needs_the_tables(conn):
     """In a copy without privileges, everybody may call every function."""
     enqueue(conn)
     with conn.transaction(force_rollback=True):
-        conn.execute("grant execute on function mdm.clear_jobs to public; set local role mdm_admin")
+        conn.execute("grant execute on all functions in schema mdm to public; set local role mdm_admin")
         with pytest.raises(psycopg.errors.InsufficientPrivilege, match="for table"):
             conn.execute("select mdm.clear_jobs()")
 

@@ -250,6 +250,11 @@ def no_connections(conn, tenant):
     return {}, "cannot get connections"
 
 
+def copied_database(conn, tenant):
+    conn.execute("insert into mdm.aa_job_served_name (database_name) values ('production')")
+    return {}, "is a copy of production"
+
+
 def locked_rows(conn, tenant):
     return {}, "the open transaction of pid"
 
@@ -289,6 +294,7 @@ WAYS = {
     sleeping_head: "sleeping",
     no_runner: "no live runner",
     no_connections: "no connections",
+    copied_database: "copied database",
     locked_rows: "row locked",
     locked_table: "table locked",
     read_only_database: "read only",
@@ -298,6 +304,7 @@ WITHOUT_A_CLAIM = (
     hung_workers,
     no_runner,
     no_connections,
+    copied_database,
     locked_rows,
     locked_table,
     read_only_database,

@@ -159,7 +159,7 @@ NOT_BY_THE_CLOCK = {
         "aa_job_shared_limit",
         "aa_tenant",
     },
-    "a runner that starts, reconnects or ends": {"aa_job_known_runner"},
+    "a runner that starts, reconnects or ends": {"aa_job_known_runner", "aa_job_served_name"},
     "a fault": {"aa_job_housekeeping_error", "aa_job_refused_reaction", "aa_job_violation"},
     "a retention that is off by default": {"aa_audit_log"},
     "more due schedules than one call can fire": {"aa_job_schedule_backlog"},
