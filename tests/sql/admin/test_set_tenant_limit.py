@@ -120,3 +120,32 @@ def test_set_tenant_limit_by_a_login_that_is_bound_to_the_tenant(
     )
     with refused("MJ007", match="may not change a job kind"):
         limit(connect(role="mdm_admin"), mine, max_running=1)
+
+
+def postpone(conn: Connection, tenant_id: Any, function: str = "release_unstarted_jobs", **options: Any) -> int:
+    job_id = enqueue(conn, tenant_id=tenant_id, **options)
+    [row] = claim(conn)
+    conn.execute(
+        f"select mdm.{function}(array[%s::bigint], array[%s::bigint], '{{10 min}}')", (job_id, row["lease_no"])
+    )
+    return job_id
+
+
+@pytest.mark.parametrize("rps", [None, 5])
+def test_raising_a_rate_wakes_only_the_jobs_that_it_has_postponed(conn: Connection, rps: Any) -> None:
+    ours, other = make_tenant(conn), make_tenant(conn)
+    limit(conn, ours, rps=1)
+    soon = value(conn, "select now() + interval '5 minutes'")
+    postponed = postpone(conn, ours)
+    postpone(conn, other)
+    postpone(conn, ours, "release_jobs")  # as by its handler
+    enqueue(conn, tenant_id=ours, available_at=soon)
+    postpone(conn, ours, idempotency_key="moved")
+    enqueue(conn, tenant_id=ours, idempotency_key="moved", on_conflict="update", available_at=soon)
+    details = [each["detail"] for each in call(conn, "explain_job", job_id=postponed)]
+    assert "postponed by a runner, for its tenant's rate or a --cap" in details
+    limit(conn, ours, rps=0.5)
+    assert claim(conn, limit=9) == []
+    limit(conn, ours, rps=rps)
+    assert ids(claim(conn, limit=9)) == [postponed]
+    assert violations(conn) == {}
