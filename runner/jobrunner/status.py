@@ -195,9 +195,9 @@ class DeadJob:
         payload: Its arguments as JSON values, with "[redacted]" for those that its kind redacts. A payload of over
             1 MiB keeps only the arguments of up to 1 KiB.
         error: Its last error.
-        cause: How its last attempt ended, "expired" if it never started, or with `react_to_cancel` "cancelled".
-        needs_repair: True if it has only stopped, because it no longer fits what it has saved. A replay will continue
-            it, so do not undo its work.
+        cause: How its last attempt ended, "expired" if it never started, or "cancelled" if it was cancelled or
+            discarded.
+        needs_repair: True only for a job that stopped for a repair before version 0.17.0. Do not undo its work.
 
     Example:
         @send_mail.on_death

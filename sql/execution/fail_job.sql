@@ -36,5 +36,5 @@ comment on function mdm.fail_job(bigint, bigint, text, boolean, interval, uuid) 
   'after p_retry_after (at most max_delay). It is dlq if p_retryable is false or its attempts are used up, and done if '
   'a newer job has the same idempotency key. A retryable run that began before a failover costs no attempt, up to five '
   'times. p_error is stored without the values that the kind redacts, and truncated to 8,192 bytes. To stop a job for '
-  'a repair, so that its parents (the jobs that wait for it) go on waiting, save the step jobrunner.needs_repair in '
-  'the same transaction, and pass p_retryable false. Raises MJ001 if the lease is lost.';
+  'a repair, so that its parents (the jobs that wait for it) go on waiting and on_death does not run, save the step '
+  'jobrunner.needs_repair in the same transaction, and pass p_retryable false. Raises MJ001 if the lease is lost.';

@@ -117,7 +117,7 @@ $$;
 --
 -- The newest job of an idempotency key stays as long as an older one could still run, since it is the only evidence
 -- that the older one is superseded. A dead job that blocks its lock key stays, or the key would go on without anybody's
--- decision. So does one that needs a repair while a workflow waits for it.
+-- decision. So does one that needs a repair, whose work is neither finished nor undone.
 create or replace function mdm._purge_jobs(p_limit int, p_since timestamptz, p_ended_before timestamptz)
 returns int
 language plpgsql
@@ -187,7 +187,7 @@ begin
         where j.status in ('dlq', 'failed')
           and j.status = v_kind.status
           and not (v_kind.strict_order and mdm._is_dead_blocker(j))
-          and mdm._parent_awaiting_repair(j.id) is null
+          and not mdm._needs_repair(j.id)
           and j.job_kind = v_kind.job_kind
           and j.completed_at >= v_kind.completed_since
           and j.completed_at < v_kind.completed_before

@@ -90,26 +90,59 @@ def test_batch_counts_it_as_dead(conn):
     assert claim_one(conn, "callback")["payload"]["batch"]["dlq"] == 1
 
 
-def test_retention_keeps_it_only_while_a_parent_waits(conn):
-    wait(conn, start_parent(conn), {"job_kind": make_kind(conn, "part", retention_dlq="1 day")}, timeout="1 hour")
-    child_id = stop_for_repair(conn, "part")
-    backdate(conn, child_id, "2 days")
+def test_retention_keeps_it_until_it_is_cancelled(conn):
+    enqueue(conn, make_kind(conn, "part", retention_dlq="1 day", retention_failed="1 day"))
+    job_id = stop_for_repair(conn, "part")
+    backdate(conn, job_id, "2 days")
     call(conn, "purge_jobs")
-    assert status(conn, child_id) == "dlq"
-    conn.execute("update mdm.aa_job_wait set deadline = clock_timestamp()")
-    assert resolve(conn) == 1
+    assert status(conn, job_id) == "dlq"
+    call(conn, "stop_job", job_id=job_id)
+    backdate(conn, job_id, "2 days")
     call(conn, "purge_jobs")
-    assert stored(conn, child_id) is None
+    assert stored(conn, job_id) is None
 
 
-@pytest.mark.parametrize("action", ["stop_job", "discard_job", "discard_jobs"])
-def test_reaction_is_told_and_another_follows_when_the_job_is_given_up(conn, action):
-    enqueue(conn, make_kind(conn, "order", on_death=make_kind(conn, "undo"), react_to_cancel=True))
+@pytest.mark.parametrize("react_to_cancel", [False, True])
+@pytest.mark.parametrize("action", ["stop_job", "cancel_job", "discard_job", "discard_jobs"])
+def test_reaction_runs_once_when_the_job_is_given_up(conn, action, react_to_cancel):
+    enqueue(conn, make_kind(conn, "order", on_death=make_kind(conn, "undo"), react_to_cancel=react_to_cancel))
     job_id = stop_for_repair(conn, "order")
-    assert reactions(conn) == [("error", True)]
+    assert reactions(conn) == []
     arguments = {"filter": Jsonb({"all": True}), "dry_run": False} if action == "discard_jobs" else {"job_id": job_id}
     call(conn, action, **arguments)
-    assert reactions(conn) == [("error", True), ("cancelled", None)]
+    assert reactions(conn) == [("cancelled", None)]
+    conn.execute("select mdm.discard_job(id) from mdm.aa_job where id = %s", [job_id])
+    assert reactions(conn) == [("cancelled", None)]
+
+
+def test_reaction_runs_when_the_parent_is_cancelled(conn):
+    parent = start_parent(conn)
+    wait(conn, parent, {"job_kind": make_kind(conn, "order", on_death=make_kind(conn, "undo"))})
+    stop_for_repair(conn, "order")
+    call(conn, "stop_job", job_id=parent["id"])
+    assert reactions(conn) == [("cancelled", None)]
+
+
+def test_replay_warns_of_undone_work_only_after_a_reaction(conn):
+    def warnings():
+        return [each["reason"] for each in call(conn, "explain_replay", job_ids=[job_id])]
+
+    enqueue(conn, make_kind(conn, "order", on_death=make_kind(conn, "undo")))
+    job_id = stop_for_repair(conn, "order")
+    assert warnings() == []
+    call(conn, "replay_job", job_id=job_id)
+    stop_for_repair(conn, "order")
+    call(conn, "stop_job", job_id=job_id)
+    assert warnings() == ["work undone"]
+
+
+def test_death_and_cancellation_after_the_replay_react_as_usual(conn):
+    enqueue(conn, make_kind(conn, "order", on_death=make_kind(conn, "undo")))
+    job_id = stop_for_repair(conn, "order")
+    call(conn, "replay_job", job_id=job_id)
+    fail(conn, claim_one(conn, "order"), retryable=False)
+    call(conn, "stop_job", job_id=job_id)
+    assert reactions(conn) == [("error", None)]
 
 
 def test_operator_is_led_to_the_child(conn, connect):
