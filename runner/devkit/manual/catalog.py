@@ -13,7 +13,6 @@ Connection = psycopg.Connection[Any]
 SQLSTATE: Final = re.compile(r"'(MJ00[1-9])'")
 CAUGHT: Final = re.compile(r"(?:when|or) sqlstate '(MJ00[1-9])'")
 CALL: Final = re.compile(r"\bmdm\.(\w+)\s*\(")
-MENTIONED: Final = re.compile(r"\bMJ00[1-9]\b")
 NOT_CODE: Final = re.compile(r"--[^\n]*|'[^']*'")
 
 
@@ -60,14 +59,6 @@ def raised(every: Sequence[Function]) -> dict[str, set[str]]:
             result[name] |= more
             changed = changed or bool(more)
     return result
-
-
-def documented(every: Sequence[Function]) -> dict[str, set[str]]:
-    """Return for each function the SQLSTATEs that it raises, or whose comment says that it may."""
-    return {
-        f.name: codes | set(MENTIONED.findall(f.comment))
-        for f, codes in zip(every, raised(every).values(), strict=True)
-    }
 
 
 def _calls(source: str) -> set[str]:

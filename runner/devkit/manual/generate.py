@@ -43,7 +43,7 @@ def render(conn: Connection) -> dict[Path, str]:
         "built-in-functions.md": sql_functions.render_kinds(installed),
         "tables.md": sql_tables.render(conn),
         "platform-contract.md": platform_contract.render(conn),
-        "sqlstates.md": error_codes.render_sqlstates(conn),
+        "sqlstates.md": error_codes.render_sqlstates(),
         "exit-codes.md": error_codes.render_exit_codes(),
         "cli.md": command_line.render(),
         "python.md": python_api.render(),
