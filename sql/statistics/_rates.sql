@@ -40,7 +40,13 @@ $$;
 
 -- Returns how long a bucket needs to let this many jobs start, with its cool-down and the tokens that it has. NULL if
 -- it has neither a rate nor a cool-down, or a rate of 0.
-create or replace function mdm._seconds_in_bucket(p_limit mdm._limit, p_scope text, p_tenant_id uuid, p_jobs float8)
+-- p_all_closed_until is the end of a cool-down of the whole limit, which passes at the same time as the bucket's own.
+create or replace function mdm._seconds_in_bucket(
+  p_limit mdm._limit,
+  p_scope text,
+  p_tenant_id uuid,
+  p_jobs float8,
+  p_all_closed_until timestamptz)
 returns double precision
 language plpgsql
 stable
@@ -50,7 +56,7 @@ declare
   c_rate constant record := mdm._rate_of(p_limit, p_scope, p_tenant_id);
   c_per_second constant float8 := c_rate.o_per_second;
   c_closed_seconds constant float8 := date_part('epoch',
-    mdm._cool_down_end(p_limit, p_scope, p_tenant_id) - clock_timestamp());
+    greatest(mdm._cool_down_end(p_limit, p_scope, p_tenant_id), p_all_closed_until) - clock_timestamp());
   v_tokens int;
 begin
   if mdm._is_long_term(c_per_second, c_rate.o_burst) then
@@ -81,8 +87,9 @@ as $$
 declare
   c_slowest constant int := 20;
   c_now constant timestamptz := clock_timestamp();
+  c_open_at constant timestamptz := greatest(mdm._cool_down_end(p_limit, 'kind', null), c_now);
 begin
-  select max(mdm._seconds_in_bucket(p_limit, 'tenant', s.tenant_id, s.jobs)), count(s.per_second) > 0
+  select max(mdm._seconds_in_bucket(p_limit, 'tenant', s.tenant_id, s.jobs, c_open_at)), count(s.per_second) > 0
   into o_seconds, o_has_rate
   from (
     select t.tenant_id, t.jobs, r.per_second
@@ -102,12 +109,13 @@ begin
       r (per_second)
     order by coalesce(t.jobs / r.per_second, 0) + case
       when p_limit.cool_down_names is null then 0
-      else greatest(date_part('epoch', mdm._cool_down_end(p_limit, 'tenant', t.tenant_id) - c_now), 0)
+      else greatest(date_part('epoch', mdm._cool_down_end(p_limit, 'tenant', t.tenant_id) - c_open_at), 0)
     end desc, r.per_second
     limit c_slowest) s;
   -- A small backlog in a large table can escape the sample.
   if o_seconds is null and p_sample_share < 1 then
-    o_seconds := (p_dues -> p_job_kind)::float8 / mdm._per_second(p_limit.max_rate_per_tenant);
+    o_seconds := date_part('epoch', c_open_at - c_now)
+      + (p_dues -> p_job_kind)::float8 / mdm._per_second(p_limit.max_rate_per_tenant);
     o_has_rate := o_seconds is not null;
   end if;
 end
@@ -131,6 +139,7 @@ as $$
 declare
   c_slowest constant int := 20;
   c_now constant timestamptz := clock_timestamp();
+  c_open_at constant timestamptz := greatest(mdm._cool_down_end(p_limit, 'kind', null), c_now);
   c_any_key constant mdm._limit := (select k from mdm._limit_of_key(p_limit, '') k);
   c_per_second constant float8 := mdm._per_second(c_any_key.max_rate_per_tenant);
 begin
@@ -138,7 +147,7 @@ begin
   if c_any_key.name is null then
     return;
   end if;
-  select max(mdm._seconds_in_bucket(k, 'key', s.tenant_id, s.jobs)), count(c_per_second) > 0
+  select max(mdm._seconds_in_bucket(k, 'key', s.tenant_id, s.jobs, c_open_at)), count(c_per_second) > 0
   into o_seconds, o_has_rate
   from (
     select g.tenant_id, g.lock_key, sum(g.jobs) as jobs
@@ -154,7 +163,7 @@ begin
     group by g.tenant_id, g.lock_key
     having bool_or(g.job_kind = p_job_kind)
     order by coalesce(sum(g.jobs) / c_per_second, 0) + coalesce((
-      select date_part('epoch', c.ends_at - c_now)
+      select greatest(date_part('epoch', c.ends_at - c_open_at), 0)
       from mdm._cool_down_of(mdm._name_with_key(p_limit.name, g.lock_key), true, g.tenant_id, c_now) c
       where c_any_key.cool_down_names is not null), 0) desc
     limit c_slowest) s
@@ -180,19 +189,17 @@ declare
   v_limit mdm._limit;
   v_tenants record;
   v_keys record;
-  v_closed_seconds float8;
 begin
   o_has_rate := false;
   for v_limit in select l.* from mdm._limits_of_kinds(array[p_job_kind]) l loop
     o_seconds := greatest(o_seconds, mdm._seconds_in_bucket(v_limit, 'kind', null,
-      (select sum((p_dues -> k.job_kind)::float8) from unnest(v_limit.job_kinds) k (job_kind))));
-    v_closed_seconds := greatest(date_part('epoch', mdm._cool_down_end(v_limit, 'kind', null) - clock_timestamp()), 0);
+      (select sum((p_dues -> k.job_kind)::float8) from unnest(v_limit.job_kinds) k (job_kind)), null));
     v_keys := mdm._seconds_at_key_rates(v_limit, p_job_kind, p_dues, p_sample_share);
-    o_seconds := greatest(o_seconds, v_closed_seconds + v_keys.o_seconds);
+    o_seconds := greatest(o_seconds, v_keys.o_seconds);
     o_has_rate := o_has_rate or v_limit.max_rate is not null or v_keys.o_has_rate;
     continue when not v_limit.has_tenant_rates and v_limit.cool_down_names is null;
     v_tenants := mdm._seconds_at_tenant_rates(v_limit, p_job_kind, p_dues, p_sample_share);
-    o_seconds := greatest(o_seconds, v_closed_seconds + v_tenants.o_seconds);
+    o_seconds := greatest(o_seconds, v_tenants.o_seconds);
     o_has_rate := o_has_rate or v_tenants.o_has_rate;
   end loop;
 end

@@ -193,3 +193,19 @@ def test_tenants_cool_down_does_not_count_as_that_of_a_key(conn, acme):
     enqueue(conn, "a", lock_key="shop", tenant_id=acme)
     cool_down(conn, claim_one(conn, "a"), per_tenant=True)
     assert end_key(conn, "shop") == 0
+
+
+@pytest.mark.parametrize(("own_minutes", "minutes"), [(50, 53), (70, 70)])
+@pytest.mark.parametrize("scope", ["tenant", "key"])
+def test_cool_downs_that_overlap_count_once_in_the_time_to_drain(conn, acme, scope, own_minutes, minutes):
+    share_limit(conn, "api")
+    for key in ("one", "two", "one"):
+        enqueue(conn, "a", lock_key=key, tenant_id=acme)
+    first, second = claim(conn, "a", limit=2)
+    if scope == "key":
+        cool_down_key(conn, first, delay=f"{own_minutes} minutes")
+    else:
+        cool_down(conn, first, delay=f"{own_minutes} minutes", per_tenant=True)
+    cool_down(conn, second, delay="53 minutes")
+    seconds = value(conn, "select drain_seconds from mdm.job_backlog() where job_kind = 'a'")
+    assert seconds == pytest.approx(minutes * 60, abs=60)
