@@ -13,7 +13,7 @@ as $$
     concat(format(p.warning, e.endpoint_id), case
       when count(*) over () > 100 then ' Only 100 such warnings are shown: see "jobrunner webhooks list".'
     end)
-  from mdm.list_webhook_endpoints() e
+  from mdm._endpoint_states() e
   cross join lateral (
     select concat(e.waiting, case when e.waiting = 1000 then ' or more' end, ' waiting'),
       concat(e.dead, case when e.dead = 1000 then ' or more' end, ' dead')) c (waiting, dead)

@@ -4,7 +4,7 @@ import pytest
 
 from factories.dashboard import bind
 from factories.jobs import call, claim_one, enqueue, finish, make_tenant, rows, value
-from factories.outbox import all_due, endpoint, make_endpoint, make_event, states, store, take
+from factories.outbox import all_due, endpoint, make_delivered, make_endpoint, make_event, states, store, take
 
 
 def dispatch(conn, status=204, **more):
@@ -189,3 +189,19 @@ def test_nobody_sees_the_credentials_of_a_url(conn, connect, tenant, url, for_ad
     assert rows(connect(role="mdm_admin"), query) == [{"url": for_admin}] * 2
     assert rows(connect(role="mdm_monitor"), query) == [{"url": for_monitor}] * 2
     assert "hid" not in str(warnings(conn))
+
+
+@pytest.mark.parametrize("earlier", [0, 1001])
+def test_endpoint_is_failing_while_its_latest_delivery_is_dead(conn, earlier):
+    def listed():
+        [row] = call(conn, "list_webhook_endpoints")
+        return row["state"], row["last_error"]
+
+    endpoint_id = make_endpoint(conn, make_tenant(conn))
+    latest = make_delivered(conn, endpoint_id, earlier + 1)[-1]
+    conn.execute(
+        "update mdm.aa_webhook_delivery set status = 'dlq', last_error = 'HTTP 500' where event_id = %s", [latest]
+    )
+    assert listed() == ("failing", "HTTP 500")
+    make_delivered(conn, endpoint_id, 1)
+    assert listed() == ("ok", None)
