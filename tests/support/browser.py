@@ -62,10 +62,14 @@ def listed(browser: Browser, path: str) -> list[int]:
     return [int(job_id) for job_id in re.findall(r'<tr id="job-(\d+)"', browser.get(path).text)]
 
 
+def hidden_fields(browser: Browser, path: str) -> dict[str, str]:
+    hidden = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', browser.get(path).text)
+    return {name: unescape(text) for name, text in hidden}
+
+
 def confirm(browser: Browser, path: str) -> str:
     """Submit the form of a confirmation page and return the text of the page that follows."""
-    hidden = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', browser.get(path).text)
-    response = browser.post(path.partition("?")[0], **{name: unescape(text) for name, text in hidden})
+    response = browser.post(path.partition("?")[0], **hidden_fields(browser, path))
     assert response.status_code == 303, response.text
     return browser.text(response.headers["location"])
 

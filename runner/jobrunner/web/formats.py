@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime
 from typing import Final
+from zoneinfo import ZoneInfo
 
 # A string (possibly cut off), an empty container, a bracket or a comma, as PostgreSQL prints jsonb.
 JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"?|\{\}|\[\]|[{}\[\]]|, ')
@@ -45,6 +46,14 @@ def keep_end(name: str, length: int) -> str:
 def timestamp(at: datetime) -> str:
     """Format a time in UTC."""
     return f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def in_zone(at: datetime, zone: str) -> str:
+    """Format a time in a time zone, or in UTC if the zone is known only to PostgreSQL."""
+    try:
+        return f"{at.astimezone(ZoneInfo(zone)):%a %Y-%m-%d %H:%M %Z}"
+    except (KeyError, ValueError, OSError, OverflowError):
+        return timestamp(at)
 
 
 def indent_json(text: str) -> str:

@@ -86,7 +86,9 @@ def with_login(visit: Visit, login: Login) -> Response:
         template, values = view(login, visit.fields | parameters)
     except FAILURES as error:
         return failure(visit, error, login)
-    said, login.said = login.said, None
+    said = None
+    if "hx-request" not in visit.headers:  # the refresh of another tab would take the result, and not show it
+        said, login.said = login.said, None
     return _render(visit, login, template, 200, said=said, **values)
 
 

@@ -45,6 +45,7 @@ _pages: Final = Environment(
 _pages.filters |= {
     "ago": ago,
     "duration": duration,
+    "in_zone": formats.in_zone,
     "indent_json": formats.indent_json,
     "keep_end": formats.keep_end,
     "number": formats.number,

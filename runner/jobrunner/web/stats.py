@@ -73,6 +73,7 @@ class Stats:
         self.by_kind = {kind: Totals() for kind in kinds}
         self.done_by_kind = {kind: [0] * period.buckets for kind in self.by_kind}
         self.total = Totals()
+        self.is_shortened = False  # the login may not see the period that it has asked for
         self.counted_until: datetime | None = None  # set if later jobs are not counted yet
         for row in rows:
             # The database's clock may be ahead of ours.

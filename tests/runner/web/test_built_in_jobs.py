@@ -131,6 +131,7 @@ def test_paused_import_shows_how_far_it_has_come(guarded, conn, monitor, acme):
     page = monitor.text(f"/jobs/{job['id']}")
     assert "Progress 4 of 10: 4 stored, 0 rejected" in page
     assert "Earlier starts are not recorded." in page
+    assert f"File a.csv Entity type {value(conn, 'select type_key from mdm.ddm_entity_type')} " in page
     conn.execute(f"grant select on mdm.aa_import, mdm.aa_import_row to {PRODUCER}")
     try:
         for login in (MONITOR, PRODUCER):

@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from browser import ADMIN, PASSWORD, Browser
+from browser import ADMIN, PASSWORD, Browser, hidden_fields
 from factories.jobs import enqueue, status
 from jobrunner.db.call import Call, function_call, value
 from jobrunner.errors import UsageError
@@ -58,3 +58,50 @@ def test_login_page_says_that_libpq_is_too_old(dashboard, monkeypatch):
     page = Browser(dashboard).post("/login", user=ADMIN, password=PASSWORD).text
     assert "Nobody can log in: libpq 15" in page
     assert "Install libpq 16 or newer" in page
+
+
+@pytest.fixture
+def olga(dashboard, conn):
+    conn.execute(f"create role olga login password '{PASSWORD}' in role mdm_admin")
+    yield Browser(dashboard).log_in("olga")
+    conn.execute("drop role if exists olga")
+
+
+LOCKOUTS = ["alter role olga password 'new'", "alter role olga nologin", "alter role olga valid until '2000-01-01'"]
+LOCKOUTS += ["drop role olga"]
+END_SESSIONS = "select pg_terminate_backend(pid, 30000) from pg_stat_activity where usename = 'olga'"
+
+
+@pytest.mark.parametrize("lockout", LOCKOUTS)
+def test_locked_out_login_changes_nothing(olga, conn, lockout):
+    job_id = enqueue(conn)
+    form = hidden_fields(olga, f"/act/discard?job_id={job_id}")
+    conn.execute(lockout)
+    answer = olga.post("/act/discard", **form)
+    assert answer.status_code == 401
+    assert "no longer accepts your login, so you were logged out. Nothing was changed." in answer.text
+    assert status(conn, job_id) == "pending"
+    assert olga.get("/jobs").status_code == 401
+
+
+@pytest.mark.parametrize("lockout", LOCKOUTS)
+def test_locked_out_login_soon_sees_nothing(olga, conn, monkeypatch, lockout):
+    monkeypatch.setattr(logins, "PASSWORD_SECONDS", 0)
+    assert olga.get("/jobs").status_code == 200
+    conn.execute(lockout)
+    assert olga.get("/jobs", **{"hx-request": "true"}).status_code == 401
+
+
+def test_first_page_after_a_lost_connection_works_or_asks_for_a_login(olga, conn):
+    conn.execute(END_SESSIONS)
+    assert olga.get("/jobs").status_code == 200
+    conn.execute("alter role olga password 'new'")
+    conn.execute(END_SESSIONS)
+    assert olga.get("/jobs").status_code == 401
+
+
+def test_refused_login_keeps_the_name(dashboard, monkeypatch):
+    monkeypatch.setattr("jobrunner.web.app.REFUSED_SECONDS", 0)
+    page = Browser(dashboard).post("/login", user='ol"ga', password="wrong one").text
+    assert 'name="user" value="ol&#34;ga"' in page
+    assert "wrong one" not in page

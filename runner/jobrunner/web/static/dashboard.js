@@ -79,6 +79,7 @@ document.addEventListener("htmx:after:request", (event) => {
   // A refresh replaces only <main>, and a page that was opened during an outage lacks the rest.
   if (["header", ".live"].some((part) => page.querySelector(part) && !document.querySelector(part))) location.reload();
   if (!page.querySelector(".live")) document.querySelector(".live")?.remove();
+  if (!page.querySelector("header")) document.getElementById("result")?.remove(); // the session has ended
 });
 
 document.addEventListener("htmx:error", () => (problem = NO_ANSWER));
