@@ -1,0 +1,7 @@
+"""Corrects the comment of a table."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]
