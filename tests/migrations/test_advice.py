@@ -177,10 +177,11 @@ def test_copy_with_the_built_in_kinds_is_told_that_it_needs_the_roles(own_server
     assert schema.migrate(dsn).adopted
 
 
-def test_copy_in_use_is_not_given_a_command_that_locks_out_its_runner(server, new_database):
+def test_copy_in_use_is_not_given_a_command_that_locks_out_its_runner(server, new_database, connect):
     dsn = new_database("copy")
     statements = dump_text(server, server.dsn("production"), "-O").split(b"\n\n")
     load(server, dsn, b"\n".join(each for each in statements if b"ALTER DEFAULT PRIVILEGES" not in each))
+    connect(dsn=dsn).execute("select mdm.take_over_jobs()")
     refusal = run(dsn, "migrate", "--engine")[2]
     assert "docs/explanation/roles.md#without-roles" in refusal
     assert "--no-roles" not in refusal
