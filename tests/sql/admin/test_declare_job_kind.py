@@ -72,14 +72,14 @@ def test_a_removed_setting_returns_to_its_default_unless_overridden(conn: Connec
     make_kind(conn, "k", priority=2)
     declare(conn)
     found = stored(conn, "base_delay", "handler_timeout", "redact", "max_running", "priority")
-    assert found == (timedelta(seconds=30), None, [], None, 2)
+    assert found == (timedelta(seconds=30), None, ["pin"], None, 2)
 
 
-def test_every_setting_can_be_removed(conn: Connection) -> None:
-    names = [COLUMNS.get(name, name) for name in Settings.__annotations__]
+def test_every_setting_but_redact_can_be_removed(conn: Connection) -> None:
+    names = [COLUMNS.get(name, name) for name in Settings.__annotations__ if name != "redact"]
     declare(conn)
     defaults = stored(conn, *names)
-    special = {"jitter": 0, "audit_level": "exceptions", "redact": ["pin"], "fair": True, "tenant_required": True}
+    special = {"jitter": 0, "audit_level": "exceptions", "fair": True, "tenant_required": True}
     special |= {
         "max_rate": "7/s",
         "max_rate_per_tenant": "7/m",
@@ -105,6 +105,54 @@ def test_values_from_before_the_first_declaration_stay_until_overwritten(conn: C
         assert declare(conn, "@daily", max_attempts=5) == ["overridden max_attempts 8", "overridden cron @weekly"]
     declare(conn, "@daily", "overwrite", max_attempts=5)
     assert stored(conn, "max_attempts", "cron", "priority") == (5, "@daily", 2)
+
+
+def test_first_declaration_of_a_kind_from_sql_replaces_only_defaults(conn: Connection) -> None:
+    make_kind(conn, "k", priority=2, redact=["pin"])
+    outcomes = declare(conn, max_attempts=5, priority=1, handler_timeout="1m", redact=["card"])
+    assert "overridden priority 2" in outcomes
+    found = stored(conn, "max_attempts", "priority", "handler_timeout", "redact")
+    assert found == (5, 2, timedelta(minutes=1), ["pin", "card"])
+
+
+def test_operators_return_to_the_default_is_an_override_too(conn: Connection) -> None:
+    declare(conn, max_attempts=5)
+    make_kind(conn, "k", max_attempts=10)
+    assert declare(conn, max_attempts=5) == ["overridden max_attempts 10"]
+
+
+@pytest.mark.parametrize("mode", ["deploy", "start"])
+@pytest.mark.parametrize("later", [{}, {"redact": []}, {"redact": ["key"]}])
+def test_only_overwrite_removes_a_key_that_the_code_has_dropped(conn: Connection, mode: str, later: Any) -> None:
+    declare(conn, redact=["token"])
+    for _ in range(2):
+        assert declare(conn, None, mode, **later)[-1] == "still_redacted redact token"
+        assert stored(conn, "redact") == (["token", *later.get("redact", ())],)
+    declare(conn, None, "overwrite", **later)
+    assert stored(conn, "redact") == (later.get("redact", []),)
+    assert declare(conn, None, mode, **later) == []
+
+
+def test_rollback_keeps_a_key_until_an_operator_removes_it(conn: Connection) -> None:
+    declare(conn)
+    declare(conn, redact=["token"])
+    assert declare(conn) == ["still_redacted redact token"]
+    make_kind(conn, "k", redact=[])
+    assert declare(conn) == []
+    assert stored(conn, "redact") == ([],)
+
+
+def test_overwrite_keeps_an_operators_key_if_the_code_declares_none(conn: Connection) -> None:
+    declare(conn, redact=["token"])
+    make_kind(conn, "k", redact=["token", "pin"])
+    assert declare(conn, None, "overwrite") == ['changed redact ["pin"]']
+    assert declare(conn) == []
+
+
+def test_every_deployment_adds_the_declared_keys(conn: Connection) -> None:
+    declare(conn, redact=["token"])
+    make_kind(conn, "k", redact=[])
+    assert declare(conn, redact=["token"]) == ['changed redact ["token"]']
 
 
 def test_a_dropped_schedule_returns_only_on_request_or_with_a_change(conn: Connection) -> None:
