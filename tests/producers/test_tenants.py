@@ -10,10 +10,11 @@ import sqlalchemy
 from sqlalchemy.orm import Session
 
 from drivers import ASYNC, SYNC, url
-from factories.jobs import job, make_job, make_kind, make_tenant, refused, rows, value
+from factories.jobs import enqueue, job, make_job, make_kind, make_tenant, refused, rows, value
 from installed import bind_to_tenant
-from jobrunner import Jobs, ScheduleError, UncommittedJobWarning
+from jobrunner import Jobs, ScheduleError, Signal, UncommittedJobWarning
 from jobrunner.client.granted import GRANT
+from runnerkit import drain
 from servers.cluster import ROOT
 
 jobs = Jobs()
@@ -50,6 +51,22 @@ def test_bound_login_creates_no_tenant_and_learns_of_none(conn, web, tenant):
         with refused("MJ007", match="is bound to tenants, and may not create one"):
             jobs.create_tenant(web, each)
     assert len(rows(conn, TENANTS)) == 2
+
+
+@pytest.mark.parametrize("has_tenant", [False, True])
+@pytest.mark.parametrize("address", ["id", "whole key"])
+def test_signal_with_no_tenant_reaches_only_a_job_without_one(conn, dsn, web, tenant, has_tenant, address):
+    flows = Jobs()
+    flows.handler(name="review")(lambda ctx: ctx.wait("answer", Signal("answer", own=True)))
+    make_kind(conn, "review")
+    job_id = enqueue(conn, "review", tenant_id=tenant if has_tenant else None)
+    drain(dsn, flows)
+    key, to = ("answer", job_id) if address == "id" else (f"job/{job_id}/answer", None)
+    is_stored = jobs.signal(web, key, "of no tenant", to=to, tenant_id=None)
+    assert is_stored == (to is None or not has_tenant)
+    jobs.signal(web, key, "of any tenant", to=to)
+    drain(dsn, flows)
+    assert jobs.status(web, job_id).result == ("of any tenant" if has_tenant else "of no tenant")
 
 
 def test_nil_uuid_is_no_tenant(web):
