@@ -19,6 +19,8 @@ as $$
       select coalesce(jsonb_agg(jsonb_build_object('name', s.name, 'value', case
           when mdm._is_attempt_step(s.name) then s.value - 'crashed'
           when s.name = 'jobrunner.dropped_result' then to_jsonb(mdm._redact_error(j.id, s.value #>> '{}'))
+          when s.name like 'django.raised %'
+            then s.value || jsonb_build_object('traceback', mdm._redact_error(j.id, s.value ->> 'traceback'))
           else s.value
         end) order by s.saved_at), '[]')
       from mdm.aa_job_step s
@@ -34,4 +36,4 @@ $$;
 
 comment on function mdm.get_django_task(bigint) is
   'Returns a job of the django.tasks backend with its arguments, attempts and result, and NULL for any other job. '
-  'Arguments named in the kind''s redact setting are hidden.';
+  'Arguments named in the kind''s redact setting are hidden, also in tracebacks.';

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import signal
@@ -212,3 +213,9 @@ def options(kinds: Sequence[str], *more: str) -> list[str]:
 
 
 TERM, INT, KILL = signal.SIGTERM, signal.SIGINT, signal.SIGKILL
+
+
+def logged(lines: pytest.LogCaptureFixture) -> str:
+    """Return all that a log handler could print of the records: their messages, attributes and exceptions."""
+    formatter = logging.Formatter()
+    return "\n".join(f"{formatter.format(each)} {vars(each)}" for each in lines.records)

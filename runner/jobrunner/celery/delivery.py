@@ -5,8 +5,8 @@ from __future__ import annotations
 import functools
 import logging
 import os
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from time import monotonic
@@ -140,6 +140,16 @@ class Delivery:
         if self._task.name not in CALLING_TASKS:
             return str(self._task.name)
         return str(self._app.signature(request.args[0] if request.args else request.kwargs["task"]).type.name)
+
+    def calls(self) -> tuple[Any, list[tuple[Sequence[Any], Mapping[str, Any]]]]:
+        """Return that task, and the arguments of each call of its function."""
+        request = self._request
+        if self._task.name in CALLING_TASKS:
+            with suppress(LookupError, TypeError):  # the task fails for the same reason, when Celery calls it
+                items = request.args[1] if len(request.args) > 1 else request.kwargs["it"]
+                is_star = self._task.name == "celery.starmap"
+                return self._app.tasks[self.called_task()], [(item if is_star else [item], {}) for item in items]
+        return self._task, [(request.args, request.kwargs)]
 
     def revoke(self, signal: int | None = None) -> Ending:
         """Report a revocation, with its signal if that has ended the task."""

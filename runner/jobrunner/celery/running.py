@@ -11,7 +11,7 @@ from typing import Any, Final
 from celery import states
 from celery.exceptions import Ignore, Reject, TaskPredicate
 
-from jobrunner.celery import messages
+from jobrunner.celery import messages, task_secrets
 from jobrunner.celery.backend import forget_failures
 from jobrunner.celery.chords import Chords
 from jobrunner.celery.connections import is_outage
@@ -28,7 +28,9 @@ from jobrunner.errors import LeaseLost, PermanentError, RateLimited, RetryLater,
 from jobrunner.execution.free_retries import release_after_error
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import clean, without_retry
+from jobrunner.integrations.library_logs import hiding, watch_loggers
 from jobrunner.job import Context, Job
+from jobrunner.logs import secrets_of
 from jobrunner.middleware import as_permanent
 
 MAX_CRASHES: Final = 3  # of a task with acks_late, after the first
@@ -49,6 +51,7 @@ class Executor:
         self.database = database
         self.publisher = publisher
         self.chords = chords
+        watch_loggers(*task_secrets.LOGGERS)
 
     def run(self, job: Job, ctx: Context) -> Any:
         """Returns the task's result, for middleware."""
@@ -58,7 +61,7 @@ class Executor:
             run.test_transaction = ctx.caller._get_transaction()
         else:
             self.app.set_current()
-        with running(run, is_alone=self.is_alone):
+        with running(run, is_alone=self.is_alone), hiding(secrets_of(ctx)):
             journal = Journal(self.database, run)
             if journal.record.state == State.DONE:
                 return None
@@ -103,6 +106,8 @@ class _Attempt:
         is_redelivered = record.is_redelivered or record.state == State.STARTED or self._job.recoveries > 0
         self._delivery = Delivery(self._executor.app, self._run.message, is_redelivered=is_redelivered)
         self._run.followers = self._delivery.followers
+        if secrets := secrets_of(self._run.ctx):
+            task_secrets.note_calls(secrets, self._job, *self._delivery.calls())
         return self._conclude(self._deliver())
 
     def _deliver(self) -> Ending:
@@ -260,6 +265,8 @@ class _Attempt:
         if task_id != self._run.message.id or self._is_settling or self._is_in_call:
             return store()
         self._run.phase = Phase.COLLECTING
+        if state == states.SUCCESS and (secrets := secrets_of(self._run.ctx)):
+            task_secrets.note_result(secrets, error)  # for this state, Celery passes the result
         has_error = state in (states.FAILURE, states.RETRY) and isinstance(error, BaseException)
         ending = Ending(error=error if has_error else None, is_retry=state == states.RETRY)
         stored = self._settle(ending, store, has_failed=state == states.FAILURE)

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from jobrunner.execution.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
-from jobrunner.logs import annotated
+from jobrunner.logs import annotated, without_secrets
 
 try:
     from opentelemetry import context, propagate, trace
@@ -44,7 +44,7 @@ def job_span(job: Claim) -> Iterator[Callable[[Outcome], None]]:
         ) as span,
     ):
         _note_trace(job, span.get_span_context())
-        yield partial(_record, span)
+        yield partial(_record, span, job)
 
 
 @contextmanager
@@ -64,7 +64,7 @@ def call_span(call: Claim, jobs: Sequence[Claim]) -> Iterator[Callable[[Outcome]
             _note_trace(each, span.get_span_context())
         for job, producer in linked:  # a job's own lines belong to the request that enqueued it
             _note_trace(job, producer)
-        yield partial(_record, span)
+        yield partial(_record, span, call)
 
 
 def _note_trace(job: Claim, span: trace.SpanContext) -> None:
@@ -107,16 +107,17 @@ def _error_type(error: BaseException | None) -> str:
     return f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
 
 
-def _record(span: trace.Span, outcome: Outcome) -> None:
+def _record(span: trace.Span, job: Claim, outcome: Outcome) -> None:
     if outcome.verdict is Verdict.FAILED:
-        span.set_status(trace.StatusCode.ERROR, outcome.text)
+        shown = without_secrets(job.row, error=outcome.text, traceback=outcome.traceback)
+        span.set_status(trace.StatusCode.ERROR, shown["error"])
         span.set_attribute("error.type", _error_type(outcome.error))
         if outcome.traceback:
             span.add_event(
                 "exception",
                 {
                     "exception.type": _error_type(outcome.error),
-                    "exception.message": outcome.text,
-                    "exception.stacktrace": outcome.traceback,
+                    "exception.message": shown["error"],
+                    "exception.stacktrace": shown["traceback"],
                 },
             )

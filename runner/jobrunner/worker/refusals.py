@@ -12,7 +12,7 @@ from typing import Final
 
 from jobrunner.client.server_error import server_error
 from jobrunner.db.call import first_line
-from jobrunner.logs import event, job_event
+from jobrunner.logs import event, job_event, secrets_of
 from jobrunner.worker.leases import Lease
 
 SEVERAL: Final = 3  # so many refused jobs in a row suggest a common cause
@@ -40,6 +40,8 @@ class Refusals:
         lease.was_refused = True
         cause = server_error(error)
         message = cause.message.partition("\n")[0] if cause.sqlstate else first_line(error)
+        if secrets := secrets_of(lease.row):
+            message = secrets.for_log(message)
         job_event(logging.ERROR, "end_refused", lease.row, error=message, sqlstate=cause.sqlstate or None)
         with self._lock:
             self._latest_at = monotonic()

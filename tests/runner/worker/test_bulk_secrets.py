@@ -8,9 +8,9 @@ import pytest
 from factories.jobs import enqueue, make_kind, value
 from jobrunner import Jobs, PermanentError, RateLimited, RetryLater, Snooze
 from jobrunner.execution.outcome import outcome_of
-from jobrunner.execution.shared_secrets import SharedSecrets
 from jobrunner.testing import run_due
-from runnerkit import drain
+from jobrunner.util.secret_values import Secrets
+from runnerkit import drain, logged
 
 HIDDEN = "503 for ['[redacted]', '[redacted]', '[redacted]']"
 STORED = """
@@ -67,8 +67,9 @@ def test_stored_text_hides_the_secrets_of_all_jobs_and_keeps_the_rest(conn, dsn,
     stored = value(conn, STORED)
     assert "secret_" not in stored
     assert stored.count(HIDDEN) >= 3
-    if runs_in == "runner" and body is fails_each:
-        assert any("'secret_0', 'secret_1'" in str(vars(record).get("fields")) for record in lines.records)
+    assert "secret_" not in logged(lines)
+    if runs_in == "runner" and body is not reports_progress:
+        assert HIDDEN in logged(lines)
 
 
 @pytest.mark.parametrize(
@@ -85,12 +86,12 @@ def test_stored_text_hides_the_secrets_of_all_jobs_and_keeps_the_rest(conn, dsn,
     ],
 )
 def test_values_are_recognized_in_each_form(payload, text, expected):
-    assert SharedSecrets(["token"], [json.dumps(payload)]).remove_from(text) == expected
+    assert Secrets(["token"], [json.dumps(payload)]).remove_from(text) == expected
 
 
 def test_value_at_which_a_long_error_was_cut_is_hidden():
     tokens = [f"{'z' * 12}{number:04}{'q' * 12}" for number in range(1000)]
-    secrets = SharedSecrets(["token"], [json.dumps({"token": each}) for each in tokens])
+    secrets = Secrets(["token"], [json.dumps({"token": each}) for each in tokens])
     for padding in (5, 15, 25):
         try:
             raise ValueError(f"{'.' * padding} {' '.join(tokens)} {'.' * padding}")

@@ -10,8 +10,8 @@ import pytest
 from factories.jobs import call, claim_one, enqueue, job, make_kind, value
 from jobrunner import Snooze
 from jobrunner.execution.outcome import TRACEBACK_CHARACTERS, clean
-from jobrunner.execution.shared_secrets import SharedSecrets
 from jobrunner.util.free_retry_count import FreeRetry
+from jobrunner.util.secret_values import Secrets
 from runnerkit import drain
 
 KIND = "signup"
@@ -45,7 +45,7 @@ def redact(request, conn):
     def remove(secrets, texts):
         payload = {"user": [{"secret": secrets}]}
         if request.param == "bulk call":  # the values are those of another job, which the database does not know
-            shared = SharedSecrets(["secret"], [json.dumps(payload)])
+            shared = Secrets(["secret"], [json.dumps(payload)])
             return [shared.remove_from(text) for text in texts]
         return value(conn, "select mdm.redact_texts(%s, %s)", enqueue(conn, KIND, payload), texts)
 
@@ -130,7 +130,7 @@ def test_shortened_value_is_hidden_although_it_begins_with_another(redact):
 
 def test_bulk_call_keeps_the_text_after_a_value_that_begins_like_others():
     urls = [f"https://files.example.org/exports/{number}" for number in (1, 12, 123, 2)]
-    shared = SharedSecrets(["url"], [json.dumps({"url": url}) for url in urls])
+    shared = Secrets(["url"], [json.dumps({"url": url}) for url in urls])
     assert shared.remove_from(f"{urls[1]} is gone") == "[redacted] is gone"
 
 

@@ -241,6 +241,18 @@ class WithARunner(Workflows, Tasks, TransactionTestCase):
         assert "return json.loads(text)" in error.traceback
         assert self.signals == ["READY", "RUNNING", "FAILED"]
 
+    def test_failure_shows_no_redacted_argument(self):
+        set_keys = "select mdm.set_job_kind('django.default', jsonb_build_object('redact', %s::text[]))"
+        connection.cursor().execute(set_keys, ["{token}"])
+        self.addCleanup(lambda: connection.cursor().execute(set_keys, ["{}"]))
+        result = tasks.log_in.enqueue(token="s3cret")
+        with self.assertLogs(api.__name__) as captured:
+            drain()
+        result.refresh()
+        for text in (captured.output[-1], result.errors[0].traceback):
+            assert "s3cret" not in text
+            assert "ValueError: refused [redacted]" in text
+
     def test_task_gets_no_broken_connection_from_the_pool(self):
         tasks.order.enqueue("tea")
         tasks.count.enqueue()

@@ -50,6 +50,11 @@ def refused():
 
 
 @api.task
+def log_in(token):
+    raise ValueError(f"refused {token}")
+
+
+@api.task
 def export(size):
     return "x" * size if size else None
 
