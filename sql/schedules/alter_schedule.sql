@@ -38,6 +38,7 @@ begin
     return v_old.next_at;
   end if;
 
+  perform mdm._check_step_sizes(v_new.cron, v_old.cron);
   v_next_at := mdm._change_schedule(v_old, v_new);
   perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,
     p_settings);

@@ -36,20 +36,22 @@ begin
   elsif octet_length(p_name) > 200 then
     return mdm._form_problem('name', 'The name is too long.', 'Choose a shorter one.');
   end if;
+  -- This takes no lock, because the name may belong to a schedule of an operator or deployment, which could then not
+  -- run until the caller's transaction ends.
+  select s.*
+  into v_schedule
+  from mdm.aa_job_schedule s
+  where (s.tenant_id = v_job.tenant_id or (v_job.tenant_id is null and s.tenant_id is null))
+    and s.name = p_name;
+  if v_schedule.from_app and v_schedule.cron = p_cron then
+    v_options := v_options || '{"strict": false}';
+  end if;
   v_problem := mdm._timing_problem(p_cron, v_options);
   if v_problem is not null then
     return v_problem;
   end if;
 
-  -- Check first that the name does not belong to a schedule of an operator or deployment. That one must not be locked,
-  -- because it could not run until the caller's transaction ends.
-  if not exists (
-    select
-    from mdm.aa_job_schedule s
-    where (s.tenant_id = v_job.tenant_id or (v_job.tenant_id is null and s.tenant_id is null))
-      and s.name = p_name
-      and not s.from_app)
-  then
+  if v_schedule.from_app is not false then
     v_schedule := mdm._lock_schedule_if_exists(p_name, v_job.tenant_id);
     -- get_app_schedules shows secrets as "[redacted]". If the caller passes back the same kind and payload, keep the
     -- stored secrets. A changed job does not get them, because it could send them elsewhere, or show them.
@@ -84,8 +86,9 @@ comment on function mdm.set_app_schedule(text, text, jsonb, jsonb) is
   'Creates or replaces an application''s own schedule, and returns {"schedule": ...} as in mdm.get_app_schedules. '
   'p_name is unique for the job''s tenant. p_cron is as in mdm.next_time. p_job is a job as in mdm.enqueue_jobs, with '
   'only job_kind, payload, tenant_id, lock_key, priority, max_attempts and context. p_options has any of timezone, '
-  'missed and overlap as in mdm.alter_schedule; min_interval, the shortest time between runs (default 1m); and strict, '
-  'which refuses a step that is larger than its field, such as */90 for minutes. A paused schedule stays paused. If '
+  'missed and overlap as in mdm.alter_schedule; min_interval, the shortest time between runs (default 1m); and strict '
+  '(default true), which refuses a new expression with a step that is larger than its field, such as */90 for minutes. '
+  'A paused schedule stays paused. If '
   'the kind and payload are exactly as mdm.get_app_schedules returned them, the redacted values keep their stored '
   'contents. If the name, expression or zone cannot be used, or any other payload has "[redacted]" in place of a '
   'secret, it changes nothing and returns {"problem": {"field", "message"}}, with a message that is fit to show to a '

@@ -20,7 +20,8 @@ $$;
 
 comment on function mdm.set_schedule(text, text, text, jsonb, uuid, text, text, uuid) is
   'Creates or replaces the schedule with this name and tenant, and returns its next run time. p_cron and p_timezone '
-  'are as in mdm.next_time. p_missed controls runs missed during downtime: once enqueues the latest, all enqueues '
+  'are as in mdm.next_time, but a new expression cannot have a step that is larger than its field, such as */90. '
+  'p_missed controls runs missed during downtime: once enqueues the latest, all enqueues '
   'each, skip enqueues none. An existing schedule keeps its overlap setting and its due runs, and stays paused if it '
   'was. Audited as job_schedule_changed. Errors: MJ003 unknown or disabled kind; MJ005 invalid argument; MJ007 the '
   'login is bound to other tenants.';

@@ -279,14 +279,26 @@ def test_placeholder_is_plain_text_in_an_argument_that_is_no_secret(web):
         ("0 0 * * */14", "week"),
     ],
 )
-def test_step_beyond_its_field_is_refused_only_on_request(web, cron, period):
+def test_step_beyond_its_field_is_refused_unless_asked_for(web, cron, period):
     with pytest.raises(ScheduleError, match=f"once every {period}"):
-        schedules.preview(web, cron, strict=True)
+        schedules.preview(web, cron)
     with pytest.raises(ScheduleError, match=f"once every {period}") as raised:
-        schedules.set(web, "often", cron, report.new(7), strict=True)
+        schedules.set(web, "often", cron, report.new(7))
     assert raised.value.field == "cron"
-    assert len(schedules.preview(web, cron)) == 5
-    assert schedules.set(web, "often", cron, report.new(7)).cron == cron
+    assert len(schedules.preview(web, cron, strict=False)) == 5
+    assert schedules.set(web, "often", cron, report.new(7), strict=False).cron == cron
+
+
+def test_stored_step_beyond_its_field_can_be_saved_again_but_not_copied(web, tenant):
+    schedules.set(web, "often", "*/90 * * * *", report.new(7), strict=False)
+    assert schedules.set(web, "often", "*/90 * * * *", report.new(8)).payload == report.new(8)["payload"]
+    for name, cron, job in [
+        ("often", "*/75 * * * *", report.new(8)),
+        ("other", "*/90 * * * *", report.new(8)),
+        ("often", "*/90 * * * *", report_of(tenant)),
+    ]:
+        with pytest.raises(ScheduleError, match="once every hour"):
+            schedules.set(web, name, cron, job)
 
 
 @pytest.mark.parametrize("cron", ["*/60 */24 * * *", "*/15 9-17 * * mon-fri", "@daily", "90m", "36h", "45d"])

@@ -137,7 +137,7 @@ async def set_schedule(
 ):
     job = pull_stock.options(tenant_id=tenant, lock_key=STORE).new()
     try:
-        await jobs.schedules.set(session, "stock", cron, job, timezone=timezone, strict=True)
+        await jobs.schedules.set(session, "stock", cron, job, timezone=timezone)
     except ScheduleError as error:
         raise HTTPException(422, {"field": error.field, "message": str(error)}) from error
     return await show_schedule(session, tenant)

@@ -211,3 +211,17 @@ def test_one_dropped_schedule_is_restored_without_touching_other_overrides(conn,
     call(conn, "alter_schedule", name="sweep", settings={"overlap": False})
     assert deploy(jobs) == {"sweep": "unchanged", "tidy": before["tidy"]}
     assert next_runs(jobs) == ["sweep"]
+
+
+def test_step_beyond_its_field_is_refused_and_the_advised_interval_runs(deploy, next_runs):
+    def declaring(cron):
+        jobs = Jobs()
+        jobs.every(cron)(sweep)
+        return jobs
+
+    with refused("MJ005", match="larger than its field"):
+        deploy(declaring("*/90 * * * *"))
+    deploy(declaring("90m"))
+    with refused("MJ005", match="larger than its field"):
+        deploy(declaring("*/90 * * * *"))
+    assert next_runs(declaring("90m")) == ["sweep"]

@@ -99,8 +99,6 @@ def test_alter_schedule_refuses_invalid_settings_and_keeps_a_due_run(conn: Conne
 @pytest.mark.parametrize(
     ("cron", "zone", "warning"),
     [
-        ("*/90 * * * *", "UTC", "larger than its field"),
-        ("0 */36 * * *", "UTC", "larger than its field"),
         ("1d", "Europe/Berlin", "aligned to UTC"),
         ("@daily", "Etc/GMT+1", "means UTC-1"),
         ("*/60 */24 * * *", "CET", None),
@@ -111,6 +109,31 @@ def test_a_misleading_schedule_gets_a_warning(conn: Connection, cron: str, zone:
     conn.add_notice_handler(lambda notice: notices.append(notice.message_primary or ""))
     call(conn, "set_schedule", name="s", cron=cron, job_kind="reindex", timezone=zone)
     assert [warning in notice for notice in notices] == ([True] if warning else [])
+
+
+@pytest.mark.parametrize("cron", ["*/90 * * * *", "0 */36 * * *", "*/99999999999 * * * *"])
+def test_step_beyond_its_field_is_refused(conn: Connection, cron: str) -> None:
+    call(conn, "set_schedule", name="s", cron="@daily", job_kind="reindex")
+    for name in ("s", "new"):
+        with refused("MJ005", match="larger than its field"):
+            call(conn, "set_schedule", name=name, cron=cron, job_kind="reindex")
+    with refused("MJ005", match="larger than its field"):
+        call(conn, "alter_schedule", name="s", settings={"cron": cron})
+    assert value(conn, "select array_agg(cron) from mdm.aa_job_schedule") == ["@daily"]
+
+
+def test_stored_step_beyond_its_field_goes_on(conn: Connection) -> None:
+    call(conn, "set_schedule", name="s", cron="@daily", job_kind="reindex")
+    conn.execute("update mdm.aa_job_schedule set cron = '*/90 * * * *'")
+    notices: list[str] = []
+    conn.add_notice_handler(lambda notice: notices.append(notice.message_primary or ""))
+    call(conn, "set_schedule", name="s", cron="*/90 * * * *", job_kind="reindex", payload={"changed": True})
+    assert ["larger than its field" in notice for notice in notices] == [True]
+    call(conn, "alter_schedule", name="s", settings={"overlap": False})
+    call(conn, "pause_schedule", name="s")
+    call(conn, "resume_schedule", name="s")
+    fall_behind(conn)
+    assert tick(conn) == 1
 
 
 def test_cleanup_jobs_catches_up_with_a_schedule(conn: Connection) -> None:
