@@ -61,7 +61,8 @@ class JobStatus:
         errors: The last 100 failed attempts, each with the keys `attempt`, `at` and `error`.
         continued_as: If the job is done because it has called `ctx.continue_with`, the latest job of its workflow.
         waiting: A `JobWait` if the job is pending because it waits for jobs, a signal or the end of a sleep.
-        result_error: If the job is done but its result could not be stored, the reason. `result` is then None.
+        result_error: If the job is done but its result could not be stored, or is too large for the page of
+            `Jobs.find`, the reason. `result` is then None.
 
     Example:
         found = jobs.status(session, job_id)

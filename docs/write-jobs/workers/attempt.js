@@ -269,8 +269,8 @@ const isTransient = (error) => !(error instanceof DatabaseError) || TRANSIENT.te
 function encode(value) {
   try {
     const text = JSON.stringify(value) ?? "null";
-    if (Buffer.byteLength(text) <= 65536 && !/\\u(0000|d[89a-f])/.test(text.replaceAll("\\\\", ""))) return text;
-    throw new Error("it exceeds 64 KiB, or has a NUL character or a lone surrogate");
+    if (Buffer.byteLength(text) <= 2 ** 20 && !/\\u(0000|d[89a-f])/.test(text.replaceAll("\\\\", ""))) return text;
+    throw new Error("it exceeds 1 MiB, or has a NUL character or a lone surrogate");
   } catch (error) {
     throw new PermanentError(`a value cannot be saved: ${error.message}`);
   }

@@ -242,8 +242,8 @@ def encode(value: Any) -> str:
     """Return the JSON text of a step's value or a result."""
     try:
         text = json.dumps(value, ensure_ascii=False, allow_nan=False)
-        if len(text.encode()) > 65536 or "\\u0000" in text.replace("\\\\", ""):
-            raise ValueError("it exceeds 64 KiB or has a NUL character")
+        if len(text.encode()) > 2**20 or "\\u0000" in text.replace("\\\\", ""):
+            raise ValueError("it exceeds 1 MiB or has a NUL character")
     except (TypeError, ValueError) as error:
         raise PermanentError(f"a value cannot be saved: {error}") from error
     return text

@@ -83,6 +83,8 @@ class Committer(Service):
     def submit(self, job: Uncommitted) -> None:
         """Take over a job whose handler has returned, or waits."""
         waits = job.outcome.waits
+        if job.outcome.result is not None:
+            self._runtime.leases.hold_result(job.lease, job.outcome.result)
         # A shared commit must lock its jobs in the order of their IDs, or it could deadlock with a cancellation.
         if job.writes.locks_job or (waits is not None and sum(map(len, waits)) > MAX_SHARED_WAIT):
             self._alone.submit(job)
@@ -243,7 +245,7 @@ def _groups(jobs: Group) -> Iterator[Group]:
             size_bytes = 0
             wait_characters = 0
         group.append(job)
-        size_bytes += job.writes.size_bytes
+        size_bytes += job.writes.size_bytes + len(job.outcome.result or "")
         wait_characters += sum(map(len, job.outcome.waits or ()))
     yield group
 
