@@ -292,13 +292,13 @@ def test_step_beyond_its_field_is_refused_unless_asked_for(web, cron, period):
 def test_stored_step_beyond_its_field_can_be_saved_again_but_not_copied(web, tenant):
     schedules.set(web, "often", "*/90 * * * *", report.new(7), strict=False)
     assert schedules.set(web, "often", "*/90 * * * *", report.new(8)).payload == report.new(8)["payload"]
-    for name, cron, job in [
+    for name, cron, scheduled in [
         ("often", "*/75 * * * *", report.new(8)),
         ("other", "*/90 * * * *", report.new(8)),
         ("often", "*/90 * * * *", report_of(tenant)),
     ]:
         with pytest.raises(ScheduleError, match="once every hour"):
-            schedules.set(web, name, cron, job)
+            schedules.set(web, name, cron, scheduled)
 
 
 @pytest.mark.parametrize("cron", ["*/60 */24 * * *", "*/15 9-17 * * mon-fri", "@daily", "90m", "36h", "45d"])
