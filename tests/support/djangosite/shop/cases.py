@@ -67,13 +67,13 @@ class Workflows:
 
 class Tasks:
     def test_return_value_that_was_not_stored_raises(self):
-        large = tasks.export.enqueue(70_000)
+        large = tasks.export.enqueue(1_100_000)
         nothing = tasks.export.enqueue(0)
         self.run_jobs()
         large.refresh()
         for result in (large, copy.deepcopy(large), tasks.export.get_result(large.id)):
             assert (result.status, result.errors) == ("SUCCESSFUL", [])
-            with self.assertRaisesRegex(ValueError, "was not stored: the result has 70002 bytes"):
+            with self.assertRaisesRegex(ValueError, "was not stored: the result has 1100002 bytes"):
                 _ = result.return_value
         assert tasks.export.get_result(nothing.id).return_value is None
 
