@@ -11,6 +11,8 @@ from traceback import TracebackException, format_tb, walk_tb
 from types import CodeType, FrameType, TracebackType
 from typing import Final, NamedTuple
 
+from jobrunner.errors import describe_members
+
 PYTHON: Final = os.path.join(os.path.dirname(os.__file__), "")
 RUNNER: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
 KINDS: Final = os.path.join(RUNNER, "kinds", "")
@@ -38,7 +40,7 @@ def describe(error: BaseException) -> Description:
     stack, where = _format_stack(trace)
     details = TracebackException(type(error), error, None if is_simple else handler_part(trace), compact=True)
     text = "".join([stack if is_simple else "", *details.format()]) if stack else None
-    return Description(str(details), text, where)
+    return Description(str(details) + describe_members(error), text, where)
 
 
 def _format_stack(trace: TracebackType | None) -> tuple[str, str | None]:
