@@ -7,7 +7,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from docpages import blocks
-from factories.jobs import rows, value
+from factories.jobs import enqueue, rows, value
 from libraries import install_into
 from orms import configure_django
 from runnerkit import jobrunner
@@ -18,6 +18,7 @@ FILES = {
 import os
 
 DATABASES = {"default": {"ENGINE": "django_tenants.postgresql_backend", "USER": os.environ["LOGIN"], **%(database)r}}
+DATABASES["default"]["CONN_MAX_AGE"] = 600
 DATABASE_ROUTERS = ["django_tenants.routers.TenantSyncRouter"]
 SHARED_APPS = ["django_tenants", "django.contrib.contenttypes", "jobrunner.django", "customers"]
 TENANT_APPS = ["shop"]
@@ -46,6 +47,15 @@ from jobrunner.django import jobs
 
 @jobs.handler("export", max_running=int(os.environ["LIMIT"]))
 def export(): ...
+
+@jobs.handler("stray")
+def stray(schema: str):
+    from django.db import connection
+
+    with connection.cursor() as cursor:
+        cursor.execute("insert into public.seen values (%%s || ' ' || current_schema())", [connection.schema_name])
+    connection.set_schema(schema)
+    connection.cursor().execute("select 1")
 """,
 }
 SIGN_UP = """
@@ -107,3 +117,9 @@ def test_sign_up_under_old_code_and_a_producers_login_leaves_the_queue_alone(emp
     manage("jobrunner", "--drain")
     found = rows(admin, "select n.status as north, s.status as south from north.shop_order n, south.shop_order s")
     assert found == [{"north": "shipped", "south": "new"}]
+
+    admin.execute("create table public.seen (schemas text)")
+    for schema in ("north", "south", "north"):
+        enqueue(admin, "stray", {"schema": schema})
+    manage("jobrunner", "--drain", "--concurrency", "1")
+    assert value(admin, "select array_agg(schemas) from public.seen") == ["public public"] * 3
