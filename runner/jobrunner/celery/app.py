@@ -34,6 +34,8 @@ from jobrunner.worker.config import RunnerConfig
 
 JOBS_ATTRIBUTE: Final = "_jobrunner_jobs"
 
+CLASH_REMEDY: Final = f"give each application its own attach(app, namespace=...), or {leftovers.SECOND_APPLICATION}"
+
 
 def attach(
     app: Any,
@@ -232,7 +234,7 @@ class CeleryJobs(Jobs):
             owns_process=self._prepare_process,
             lifecycle=self._process,
             place_of_queue=self._process.place_of_queue,
-            clash_remedy=leftovers.SECOND_APPLICATION,
+            clash_remedy=CLASH_REMEDY,
         )
         set_traits(celery_task, traits)
         try:
