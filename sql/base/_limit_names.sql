@@ -44,7 +44,7 @@ as $$
   select 'kind ' || p_job_kind;
 $$;
 
--- Returns the scope in a limit's name: key, tenant or kind.
+-- Returns the scope in a limit's name: key, tenant or kind, or job for a predecessor.
 create or replace function mdm._limit_scope(p_limit text)
 returns text
 language sql

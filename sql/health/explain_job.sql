@@ -56,7 +56,7 @@ begin
       where s.status = v_job.status;
   end if;
   for reason, detail, until in select o.reason, o.detail, o.until from mdm._obstacles(v_job) o loop
-    v_is_blocked := v_is_blocked or reason = 'lock key blocked';
+    v_is_blocked := v_is_blocked or reason in ('lock key blocked', 'waits for an older job');
     v_is_behind := v_is_behind or reason = 'behind others';
     return next;
   end loop;
@@ -85,7 +85,7 @@ comment on function mdm.explain_job(bigint) is
   'Returns every reason why a job is not running. For a pending job, reason is "waits for jobs", "waits for a '
   'signal", "sleeping", "waits for its batch", "not due", "lock key taken", "limit reached", "rate limited", "cooling '
   'down", "kind paused", "no live runner", "no connections", "workers busy", "row locked", "table locked", "read '
-  'only", "copied database", "isolation", "behind others" or "next in line". '
+  'only", "copied database", "isolation", "waits for an older job", "behind others" or "next in line". '
   'For other jobs it is "running", "finished", "stopped" or '
   '"dead". detail explains the reason, and until is the time at which it ends or times out, if known. Under '
   'strict_order, "lock key blocked" names the job that must finish first; a dead job that blocks its key has that '

@@ -372,11 +372,14 @@ def test_key_of_an_ended_job_follows_the_same_rules_in_every_state(conn: Connect
 
 def test_generations_count_up(conn: Connection) -> None:
     made = []
+    running = None
     for number in range(4):
         made.append(enqueue(conn, payload={"n": number}, idempotency_key="k", on_conflict="update"))
         assert job(conn, made[-1])["key_no"] == number
-        claim_one(conn)
-    assert [job(conn, job_id)["status"] for job_id in made] == ["running"] * 4
+        if running:
+            finish(conn, running)
+        running = claim_one(conn)
+    assert [job(conn, job_id)["status"] for job_id in made] == ["done", "done", "done", "running"]
     assert len(set(made)) == 4
 
 

@@ -103,6 +103,12 @@ def hung_sharer_of_a_key(conn, tenant):
     return {"lock_key": "k"}, f"job {holder['id']} (export) has held the lock key k for 16 min"
 
 
+def hung_predecessor(conn, tenant):
+    request = {"idempotency_key": "k", "on_conflict": "update"}
+    older = start(conn, tenant_id=tenant, **request)
+    return request, f"job {older['id']} (export) has held up a newer job with its key for 16 min"
+
+
 def hung_tenant_slot(conn, tenant):
     make_kind(conn, KIND, max_running_per_tenant=1)
     return {}, f"job {start(conn, tenant_id=tenant)['id']} (export) has held a slot of tenant acme"
@@ -271,6 +277,7 @@ WAYS = {
     hung_key_holder: "lock key taken",
     cancelled_key_holder: "lock key taken",
     hung_sharer_of_a_key: "lock key taken",
+    hung_predecessor: "waits for an older job",
     hung_tenant_slot: "limit reached",
     hung_kind_slot: "limit reached",
     hung_workers: "workers busy",

@@ -179,7 +179,7 @@ def test_sweep_rules_out_a_key_of_two_kinds_only_behind_a_job_that_can_run(conn,
         call(conn, "pause_kind", job_kind=KIND)
     with conn.transaction():
         conn.execute("select set_config('role', mdm._owner()::regrole::text, true)")
-        to_check = value(conn, "select o_key_jobs from mdm._limits_to_check('', false, null)")
+        to_check = value(conn, "select o_key_jobs from mdm._next_limits_to_check('', false, null)")
     assert to_check == ([second] if pause else None)
 
 

@@ -245,7 +245,7 @@ def test_backlog_of_a_blocked_key_is_parked_once(conn, how):
     assert value(conn, versions) == before
     with conn.transaction():
         conn.execute("select set_config('role', mdm._owner()::regrole::text, true)")
-        checked = conn.execute("select o_visited, o_key_jobs from mdm._limits_to_check('', false, null)")
+        checked = conn.execute("select o_visited, o_key_jobs from mdm._next_limits_to_check('', false, null)")
         assert checked.fetchall() == [(1, None)]
 
 

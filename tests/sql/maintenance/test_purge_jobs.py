@@ -12,7 +12,10 @@ from factories.jobs import (
     actions,
     audit,
     call,
+    claim_beside,
+    enqueue,
     fail,
+    finish,
     job,
     make_job,
     make_kind,
@@ -52,7 +55,12 @@ def test_newest_of_a_key_stays_while_an_older_one_could_run(conn: Connection, bo
     """Without it the old payload could be replayed over the newer one."""
     key = {"idempotency_key": "k", "on_conflict": "update", "tenant_id": make_tenant(conn) if bound else None}
     old = make_job(conn, "running" if waits else "dlq", **key)
-    newest = make_job(conn, "done", **key)["id"]
+    if waits:
+        newest = enqueue(conn, **key)
+        old, beside = claim_beside(conn, old)
+        finish(conn, beside)
+    else:
+        newest = make_job(conn, "done", **key)["id"]
     set_back(conn, newest)
     assert purge(conn) == 0
     if waits:

@@ -3,7 +3,7 @@
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import call, claim_one, enqueue, fail, job, make_kind, value
+from factories.jobs import call, claim_beside, claim_one, enqueue, fail, job, make_kind, value
 from factories.waits import brief, continue_job, finish_with, resolve, resume, start_parent, wait
 
 FETCH = {"job_kind": "fetch", "idempotency_key": "file-1"}
@@ -38,7 +38,9 @@ def test_batch_waits_for_the_successor_of_a_member_and_counts_its_end(conn, succ
 def test_parent_of_a_superseded_job_waits_for_the_successor_of_the_newer_one(conn):
     wait(conn, start_parent(conn), FETCH)
     older = claim_one(conn, "fetch")
-    fetch_and_continue(conn)
+    enqueue(conn, **FETCH, on_conflict="update")
+    older, newer = claim_beside(conn, older)
+    continue_job(conn, newer, job_kind="load")
     fail(conn, older)
     assert resolve(conn) == 0
     finish_with(conn, claim_one(conn, "load"), "loaded")

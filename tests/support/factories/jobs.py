@@ -85,6 +85,12 @@ def claim_one(conn: Connection, *kinds: str, **parameters: Any) -> Row:
     return row
 
 
+def claim_beside(conn: Connection, older: Row) -> list[Row]:
+    """Let a running job give way, and claim it again together with the newer job of its key. Returns both."""
+    call(conn, "yield_job", job_id=older["id"], lease_no=older["lease_no"])
+    return sorted(claim(conn, older["job_kind"], limit=2), key=lambda each: each["id"])
+
+
 def finish(conn: Connection, claimed: Row) -> None:
     """Finish a claimed row."""
     call(conn, "finish_job", job_id=claimed["id"], lease_no=claimed["lease_no"])

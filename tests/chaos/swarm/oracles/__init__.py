@@ -13,6 +13,7 @@ ORACLES: Final = (
     delivery.exactly_once,
     delivery.enqueued_once,
     delivery.unique_keys,
+    delivery.generations,
     delivery.attempts,
     delivery.expiry,
     delivery.reactions,

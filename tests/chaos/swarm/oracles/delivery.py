@@ -100,6 +100,18 @@ def unique_keys(history: History) -> Iterator[str]:
                     yield f"job {job.id} ({on_conflict}) was enqueued while job {old.id} was {old.status}"
 
 
+def generations(history: History) -> Iterator[str]:
+    """A job does not start for the first time while the previous job of its key is running."""
+    of_key = grouped((each for each in history.versions if each.key), lambda each: each.full_key)
+    for claim in history.claims.values():
+        if any(each.status == "running" and each.at < claim.at for each in history.jobs[claim.id]):
+            continue
+        for old in of_key[claim.full_key]:
+            was_visible = old.committed + LAG_SECONDS < claim.began and claim.at < old.until
+            if old.key_no == claim.key_no - 1 and old.status == "running" and was_visible:
+                yield f"job {claim.id} was claimed while job {old.id} of the same key was running"
+
+
 def attempts(history: History) -> Iterator[str]:
     """A job loses an attempt, or runs again, only for a reason that its program or a fault of this seed explains."""
     explained = r"^(OSError|PermanentError|RetryLater): planned|^WaitFailed|^HandlerTimeout"
