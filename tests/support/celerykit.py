@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from celery import Celery
@@ -12,6 +12,7 @@ from psycopg.conninfo import make_conninfo
 from factories.jobs import Connection, Row, rows
 from jobrunner.celery import attach
 from jobrunner.deploy.registration import register
+from jobrunner.errors import DamagedError
 from jobrunner.selection import choose
 from jobrunner.worker.config import Mode
 from runnerkit import drain
@@ -48,7 +49,10 @@ class Shop:
     def work(self, *queues: str, wait: bool = False, **options: Any) -> None:
         """Run what is due or, with `wait`, all."""
         handlers = choose(dict(self.jobs), (), queues)
-        drain(self.login_dsn, handlers, **{"mode": Mode.DRAIN_ALL if wait else Mode.DRAIN, **options})
+        while True:
+            with suppress(DamagedError):  # the command would restart
+                drain(self.login_dsn, handlers, **{"mode": Mode.DRAIN_ALL if wait else Mode.DRAIN, **options})
+                return
 
 
 @contextmanager

@@ -249,7 +249,7 @@ class CeleryJobs(Jobs):
     def _prepare_process(self, config: RunnerConfig) -> None:
         self._executor.is_alone = config.concurrency == 1
         self._executor.may_exit = config.supervised and config.concurrency == 1
-        self._executor.retire_process = config.retire_damaged
+        self._executor.is_supervised = config.supervised
         self._process.take_over(config)
 
     def _prepare_beat(self) -> None:

@@ -25,6 +25,7 @@ from jobrunner.celery.messages import Outgoing, is_built_in, task_ids
 from jobrunner.celery.publishing import Publisher
 from jobrunner.celery.routing import attribute
 from jobrunner.errors import LeaseLost, PermanentError, RateLimited, RetryLater, Snooze, ungrouped
+from jobrunner.execution.attempt import Attempt
 from jobrunner.execution.free_retries import release_after_error
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import clean, without_retry
@@ -46,7 +47,7 @@ class Executor:
     def __init__(self, app: Any, database: Database, publisher: Publisher, chords: Chords) -> None:
         self.is_alone = False  # whether a task has the process to itself
         self.may_exit = False  # whether a task that does not stop may take the process with it
-        self.retire_process: Callable[[], None] = lambda: None  # only a supervisor can replace it
+        self.is_supervised = False
         self.app = app
         self.database = database
         self.publisher = publisher
@@ -151,13 +152,14 @@ class _Attempt:
         except Stop:
             self._is_settling = False
         except (SystemExit, KeyboardInterrupt, MemoryError) as error:  # each would have ended a prefork child
-            self._executor.retire_process()
+            if self._executor.is_supervised:
+                self._retire_process()
             if self._settled is None:
                 ending = functools.partial(delivery.lose, f"the task raised {type(error).__name__}")
         finally:
             self._watch = None
         if watch.reason is not None:  # it may have left a request half sent on a shared socket, or a thread running
-            self._executor.retire_process()
+            self._retire_process()
         if watch.was_warned:
             delivery.note_soft_time_limit()
         if self._settled is None and (ending is None or watch.is_told_to_stop):
@@ -165,6 +167,10 @@ class _Attempt:
         if ending is None:  # in a hook, when the outcome and its followers were stored already
             delivery.abandon()
         return ending() if ending else self._settled or Ending()
+
+    def _retire_process(self) -> None:
+        if isinstance(self._run.ctx, Attempt):
+            self._run.ctx.retire_process()
 
     def _after_stop(self, watch: Watch) -> Ending:
         delivery = self._delivery

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from jobrunner.db.queries.process import Kinds
@@ -28,5 +29,6 @@ class Runtime:
     shared_sessions: SharedSessions
     commit_backoff: Backoff  # delays jobs whose commit met a transient error
     login_check: LoginCheck
+    retire_damaged: Callable[[], None]  # no further job starts in this process
     stopping: threading.Event = field(default_factory=threading.Event)  # the shutdown has begun
     stopped: threading.Event = field(default_factory=threading.Event)  # and the grace period is over

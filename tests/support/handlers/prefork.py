@@ -6,9 +6,10 @@ import ctypes
 import logging
 import os
 import signal
+import socket
 import threading
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from time import sleep
 
 from billiard import current_process
@@ -127,6 +128,30 @@ def linger(self, then):
         app.control.revoke(self.request.id, terminate=True)
     with suppress(BaseException if then == "swallow" else ()):
         sleep(600)
+
+
+@cache
+def kept_connection():
+    """A server that answers each name with itself, but Ada's only when the next request arrives."""
+    ours, theirs = socket.socketpair()
+
+    def serve():
+        unanswered = b""
+        for name in theirs.makefile("rb"):
+            unanswered += name
+            if name != b"ada\n":
+                theirs.sendall(unanswered)
+                unanswered = b""
+
+    threading.Thread(target=serve, daemon=True).start()
+    return ours
+
+
+@task(name="look_up")
+def look_up(name):
+    kept_connection().sendall(f"{name}\n".encode())
+    os.chdir("/")
+    write(f"{name} got {kept_connection().recv(4).decode().strip()} in {os.getpid()}")
 
 
 @task(name="look_around")
