@@ -3,7 +3,7 @@
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import claim_one, enqueue, fail, finish, job, make_kind, value
+from factories.jobs import claim_beside, claim_one, enqueue, fail, finish, job, make_kind, value
 from factories.waits import brief, continue_job, finish_with, resolve, resume, start_parent, wait
 
 FETCH = {"job_kind": "fetch", "idempotency_key": "k"}
@@ -64,7 +64,9 @@ def test_batch_follows_a_member_that_continues_before_the_batch_commits(conn, ot
 
 def test_parent_of_a_superseded_job_follows_a_newer_one_that_is_continuing(conn, other, no_wait):
     wait(conn, start_parent(conn), FETCH)
-    older, newer = claim_one(conn, "fetch"), start(conn, "fetch")
+    older = claim_one(conn, "fetch")
+    enqueue(conn, "fetch", idempotency_key="k", on_conflict="update")
+    older, newer = claim_beside(conn, older)
     other.execute("select")  # so that continue_job's block does not commit
     continue_job(other, newer, job_kind="load")
     fail(no_wait, older)

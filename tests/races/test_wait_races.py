@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from factories.jobs import call, claim, claim_one, enqueue, fail, finish, ids, make_kind, statuses
+from factories.jobs import call, claim, claim_beside, claim_one, enqueue, fail, finish, ids, make_kind, statuses
 from factories.waits import CHILD, brief, finish_with, resolve, resume, start_parent, wait
 from sessions import background, result, wait_until_blocked
 
@@ -35,7 +35,7 @@ def test_successor_that_is_just_finishing_ends_the_wait(conn, session):
     wait(conn, start_parent(conn), {**CHILD, "idempotency_key": "base"})
     old = claim_one(conn)
     newer = enqueue(conn, idempotency_key="base", on_conflict="update")
-    successor = claim_one(conn)
+    old, successor = claim_beside(conn, old)
     conn.execute("update mdm.aa_job_wait set watched_place = 1")
     worker = session(autocommit=False)
     finish(worker, successor)

@@ -51,7 +51,7 @@ async def open_store(job: Job) -> None:
 async def push_product(job: Job, sku: str) -> None:
     async with Session() as session:
         product = await session.get_one(Product, (job.tenant_id, sku))
-    # Two jobs of one product can overlap. The provider keeps the higher version.
+    # A call that has timed out can still arrive late. The provider keeps the higher version.
     await call_store(job, "PUT", f"/products/{sku}", {"cents": product.cents, "version": product.version})
 
 
