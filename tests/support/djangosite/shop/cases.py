@@ -4,6 +4,7 @@
 
 import copy
 import json
+from contextlib import suppress
 from datetime import datetime, timedelta
 from unittest.mock import patch
 
@@ -37,6 +38,20 @@ def items():
 
 
 class Workflows:
+    def start(self, workflow):
+        self.enterContext(patch.dict(jobs._kinds))
+        connection.cursor().execute("select mdm.set_job_kind('workflow')")
+        self.addCleanup(lambda: connection.cursor().execute("delete from mdm.aa_job_kind where job_kind = 'workflow'"))
+        self.addCleanup(clear, connection)
+        self.job_id = jobs.handler(workflow).enqueue()
+        self.run_jobs()
+        return jobs.status(self.job_id)
+
+    def go_on(self, function):
+        connection.cursor().execute(f"select mdm.{function}(%s)", [self.job_id])
+        self.run_jobs()
+        return jobs.status(self.job_id)
+
     def test_wait_that_would_roll_back_the_rows_of_a_step_is_refused(self):
         is_repaired = []
 
@@ -52,17 +67,65 @@ class Workflows:
                     ctx.sleep("embargo", 0)
             ctx.sleep("embargo", 0)
 
-        self.enterContext(patch.dict(jobs._kinds))
-        connection.cursor().execute("select mdm.set_job_kind('workflow')")
-        self.addCleanup(lambda: connection.cursor().execute("delete from mdm.aa_job_kind where job_kind = 'workflow'"))
-        self.addCleanup(clear, connection)
-        job_id = jobs.handler(workflow).enqueue()
-        self.run_jobs()
-        assert "wait 'embargo' would roll back the rows that step 'order'" in jobs.status(job_id).last_error
+        stopped = self.start(workflow)
+        assert "step 'order' wrote rows inside atomic(), and wait 'embargo' ended the run" in stopped.last_error
         is_repaired.append(True)
-        connection.cursor().execute("select mdm.replay_job(%s)", [job_id])
-        self.run_jobs()
-        assert (jobs.status(job_id).status, items()) == ("done", ["tea", "milk"])
+        assert (self.go_on("replay_job").status, items()) == ("done", ["tea", "milk"])
+
+    def test_retry_stops_at_steps_whose_rows_were_rolled_back_and_the_replay_repeats_them(self):
+        charges, failures = [], [OSError()]
+
+        def pay(item):
+            charges.append(item)
+            Order.objects.create(item=item)
+
+        def workflow(ctx):
+            with transaction.atomic():
+                ctx.step("debit", lambda: pay("debit"))
+                ctx.step("fee", lambda: pay("fee"))
+                if failures:
+                    raise failures.pop()
+                ctx.step("credit", lambda: pay("credit"))
+
+        self.start(workflow)
+        stopped = self.go_on("run_job_now")
+        assert (stopped.status, items(), charges) == ("dlq", [], ["debit", "fee"])
+        assert stopped.last_error.startswith("Contradiction: step 'debit' wrote rows inside atomic()")
+        assert "A replay runs 'debit', 'fee' again" in stopped.last_error
+        assert (self.go_on("replay_job").status, items()) == ("done", ["debit", "fee", "credit"])
+
+    def test_wait_stops_after_a_savepoint_has_rolled_back_the_rows_of_a_step(self):
+        def workflow(ctx):
+            with transaction.atomic():
+                ctx.step("kept", lambda: Order.objects.create(item="tea").item)
+                with transaction.atomic():
+                    ctx.step("lost", lambda: Order.objects.create(item="milk").item)
+                    transaction.set_rollback(True)
+            ctx.sleep("embargo", 0)
+
+        assert "A replay runs 'lost' again" in self.start(workflow).last_error
+        assert items() == ["tea"]
+
+    def test_handler_that_deals_with_the_rollback_and_returns_is_done(self):
+        def workflow(ctx):
+            with transaction.atomic():
+                ctx.step("order", lambda: Order.objects.create(item="tea").item)
+                transaction.set_rollback(True)
+            return "declined"
+
+        assert (self.start(workflow).result, items()) == ("declined", [])
+
+    def test_retry_skips_steps_that_have_committed_or_only_read(self):
+        def workflow(job, ctx):
+            with suppress(ZeroDivisionError), transaction.atomic():
+                transaction.on_commit(lambda: 1 / 0)
+                ctx.step("order", lambda: Order.objects.create(item="tea").item)
+            with transaction.atomic():
+                count = ctx.step("count", Order.objects.count)
+                return count / (job.attempts - 1)
+
+        self.start(workflow)
+        assert (self.go_on("run_job_now").result, items()) == (1, ["tea"])
 
 
 class Tasks:
@@ -204,6 +267,27 @@ class WithARunner(Workflows, Tasks, TransactionTestCase):
 
     def receive(self, task_result, **details):
         self.signals.append(task_result.status)
+
+    def test_commit_of_a_step_counts_although_the_jobs_own_transaction_rolls_back(self):
+        def workflow(job, ctx):
+            with transaction.atomic():
+                ctx.step("order", lambda: Order.objects.create(item="tea").item)
+                ctx.connection().execute("select 1")
+            return 1 / (job.attempts - 1)
+
+        self.start(workflow)
+        assert (self.go_on("run_job_now").result, items()) == (1, ["tea"])
+
+    def test_step_commits_together_with_the_job(self):
+        def workflow(ctx):
+            with transaction.atomic():
+                ctx.finish(connection, ctx.step("order", lambda: Order.objects.create(item="tea").item))
+
+        with self.assertNoLogs("django.db.backends.base", "ERROR"):
+            assert (self.start(workflow).result, items()) == ("tea", ["tea"])
+        with connection.cursor() as cursor:
+            cursor.execute("select detail from mdm.job_timeline(%s) where event = 'step'", [self.job_id])
+            assert cursor.fetchall() == [("order",)]
 
     def test_success(self):
         result = tasks.order.enqueue("tea", copies=2)
