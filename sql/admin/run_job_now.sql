@@ -19,7 +19,7 @@ begin
   if v_wait.wait_no = 0 then
     raise exception using errcode = 'MJ004', message = format('job %s is waiting for its batch', p_job_id),
       hint = 'It starts when all jobs of the batch have finished or been cancelled.';
-  elsif mdm._is_sleep(v_wait) then
+  elsif mdm._is_sleep(v_wait) or v_wait.deadline <= clock_timestamp() then
     perform mdm._drop_deadlines(array[p_job_id], array[v_wait.deadline]);
     update mdm.aa_job_wait w
     set deadline = least(w.deadline, clock_timestamp())

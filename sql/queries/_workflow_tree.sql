@@ -143,7 +143,7 @@ begin
     v_expanded := v_expanded || v_node.job_id;
 
     for v_wait in
-      select w.*, w.size = 1 and mdm._is_sleep(w) as is_sleep
+      select w.*, w.size = 1 and mdm._is_sleep(w) as is_sleep, w.state = 'open' and mdm._is_decided(w) as is_decided
       from mdm.aa_job_wait w
       where w.job_id = v_node.job_id
         and w.wait_no > 0
@@ -198,7 +198,9 @@ begin
             select v_item.path, case when v_item.signal is null then 'sleep' else 'signal' end, null::bigint,
               v_node.job_id, coalesce(v_item.signal, v_wait.name),
               case
+                when v_wait.is_decided and v_item.ended_at > v_wait.deadline then 'skipped'
                 when v_item.status <> 'pending' then v_item.status
+                when v_wait.is_decided and v_item.signal is not null then 'skipped'
                 when v_wait.state = 'open' then 'waiting'
                 when v_wait.state = 'closed' then 'skipped'
                 else 'reset'
@@ -231,6 +233,7 @@ begin
         select s.signal, s.ended_at
         from mdm._shown_items(w.job_id, w.wait_no, o.statuses) s
         where s.place <= c_most_items and s.signal is not null and s.status = 'done'
+          and (s.ended_at > w.deadline and w.state = 'open') is not true
         offset 0) i
       where w.job_id = p_job.id
         and w.wait_no > 0

@@ -25,10 +25,12 @@ begin
     from mdm.aa_job_wait w
     where w.job_id = p_job_id
       and w.state = 'open'
+      and not mdm._is_decided(w)
       and exists (select from mdm.aa_job j where j.id = p_job_id);
 end
 $$;
 
 comment on function mdm.job_wait(bigint) is
-  'Returns the open wait of a job, or no row. waits_for is batch, sleep, signal (an item is an unsent signal; unless '
-  'the first item ends the wait, only 100 are read) or jobs.';
+  'Returns the open wait of a job, or no row. A wait ends at its deadline, even if no runner has closed it yet. '
+  'waits_for is batch, sleep, signal (an item is an unsent signal; unless the first item ends the wait, only 100 are '
+  'read) or jobs.';

@@ -10,7 +10,8 @@ comment on view mdm.v_job_wait is 'The waits and sleeps of workflows, without th
 comment on column mdm.v_job_wait.job_id is 'The job that waits.';
 comment on column mdm.v_job_wait.name is 'The name that the handler gave the wait.';
 comment on column mdm.v_job_wait.until is 'What ends it: all its items, the first, or all or the first failure.';
-comment on column mdm.v_job_wait.state is 'open, closed, or reset by a cancellation or replay.';
+comment on column mdm.v_job_wait.state is
+  'open, closed, or reset by a cancellation or replay. After its deadline, it stays open until a runner closes it.';
 comment on column mdm.v_job_wait.size is 'The number of its jobs, signals and times.';
 comment on column mdm.v_job_wait.opened_at is 'When it began.';
 comment on column mdm.v_job_wait.deadline is 'The end of its timeout or sleep, if it has one.';
