@@ -5,6 +5,7 @@ const { inspect } = require("node:util");
 const { Client, DatabaseError } = require("pg");
 
 const CAUGHT_ERRORS = "jobrunner.caught_errors"; // a step that keeps the errors of other steps
+const NEEDS_REPAIR = "jobrunner.needs_repair"; // a step that tells a stop for a repair from a death
 const TRANSIENT = /^(08|25006|25P03|40|53|55P03|57)/; // SQLSTATEs that a new connection or another try may cure
 const BAD_ARGUMENT = /^(MJ005|MJ007|22)/;
 const SAVE_STEPS = "select mdm.save_steps(array[$1::bigint], array[$2::bigint], array[$3::jsonb])";
@@ -69,6 +70,7 @@ class Attempt {
   #onWait;
   #caught;
   #calls = new Map();
+  #steps = new Set(); // those that are running or have succeeded
   #waits = new Set();
   #scope = { last: Promise.resolve(), turns: 0 };
 
@@ -94,11 +96,17 @@ class Attempt {
       if (/^(progress$|result$|attempt |$)/.test(name) || Buffer.byteLength(name) > 200) {
         throw new PermanentError(`a step cannot be called '${name}': use progress(), return a result, or rename it`);
       }
+      if (this.#steps.has(name)) {
+        this.finalSteps[NEEDS_REPAIR] = true;
+        this.#end = new PermanentError(`step '${name}' is used twice: rename its later calls, and replay the job`);
+        throw this.#end;
+      }
       this.#caught ??= JSON.parse((await this.#commit("save_step_text", [CAUGHT_ERRORS])) ?? "{}");
       this.#calls.set(name, (this.#calls.get(name) ?? 0) + 1);
       const call = `${name} ${this.#calls.get(name)}`; // a loop may try a step again
       if (this.#caught[call]) throw new StepFailed(...this.#caught[call]);
       const saved = await this.#commit("save_step_text", [name]); // without a value, it reads
+      this.#steps.add(name);
       if (saved !== null) return JSON.parse(saved);
       const scope = { last: Promise.resolve(), turns: 0 };
       try {
@@ -107,6 +115,7 @@ class Attempt {
         await this.#check();
         return JSON.parse(await this.#commit("save_step_text", [name, text]));
       } catch (error) {
+        this.#steps.delete(name);
         const hadTransaction = Boolean(this.#transaction);
         await this.#rollback();
         if (hadTransaction && !this.session.client) {
@@ -168,7 +177,7 @@ class Attempt {
   // Ends the attempt without its writes, unless it has ended already.
   async report(name, ...values) {
     await this.#rollback();
-    this.finalSteps = { progress: this.finalSteps.progress };
+    this.finalSteps = { progress: this.finalSteps.progress, [NEEDS_REPAIR]: this.finalSteps[NEEDS_REPAIR] };
     await this.#commit(name, values, true).catch((error) => {
       if (error.code !== "MJ001") throw error;
     });

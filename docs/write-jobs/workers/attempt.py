@@ -12,6 +12,7 @@ import psycopg
 from psycopg.rows import namedtuple_row
 
 CAUGHT_ERRORS = "jobrunner.caught_errors"  # a step that keeps the errors of other steps
+NEEDS_REPAIR = "jobrunner.needs_repair"  # a step that tells a stop for a repair from a death
 TRANSIENT = ("08", "25006", "40", "53", "55P03", "57")  # SQLSTATEs that a new connection or another try may cure
 BAD_ARGUMENT = ("MJ005", "MJ007", "22")
 SAVE_STEPS = "select mdm.save_steps(array[%s::bigint], array[%s::bigint], array[%s::jsonb])"
@@ -62,6 +63,7 @@ class Attempt:
         self._end: BaseException | None = None  # decides the outcome, whatever the handler does next
         self._caught: dict[str, Any] | None = None
         self._calls: Counter[str] = Counter()
+        self._steps: set[str] = set()  # those that are running or have succeeded
         self._waits: set[str] = set()
         self._open_steps = 0
         self._must_connect = False
@@ -79,6 +81,10 @@ class Attempt:
         if name in ("progress", "result") or name.startswith("attempt ") or not 0 < len(name.encode()) <= 200:
             raise PermanentError(f"a step cannot be called {name!r}: use progress(), return a result, or rename it")
         self._end_reading()
+        if name in self._steps:
+            self.final_steps[NEEDS_REPAIR] = True
+            self._end = PermanentError(f"step {name!r} is used twice: rename its later calls, and replay the job")
+            raise self._end
         if self._caught is None:
             self._caught = json.loads(self._commit("save_step_text", CAUGHT_ERRORS) or "{}")
         self._calls[name] += 1
@@ -86,6 +92,7 @@ class Attempt:
         if call in self._caught:
             raise StepFailed(*self._caught[call])
         saved = self._commit("save_step_text", name)  # without a value, it reads
+        self._steps.add(name)
         if saved is None:
             self._open_steps += 1
             try:
@@ -93,6 +100,7 @@ class Attempt:
                 self._check()
                 saved = self._commit("save_step_text", name, text)
             except Exception as error:
+                self._steps.remove(name)
                 had_transaction = not self._is_idle()
                 self._rollback()
                 if had_transaction and self.connection.closed:
@@ -148,7 +156,7 @@ class Attempt:
     def report(self, function: str, *arguments: Any) -> None:
         """End the attempt without its writes, unless it has ended already."""
         self._rollback()
-        self.final_steps = {name: value for name, value in self.final_steps.items() if name == "progress"}
+        self.final_steps = {name: each for name, each in self.final_steps.items() if name in ("progress", NEEDS_REPAIR)}
         try:
             self._commit(function, *arguments, is_final=True)
         except psycopg.Error as error:

@@ -95,6 +95,9 @@ OUTCOMES = {
     "a wait for an unknown kind is retried": Script([catch(wait("a", {"job_kind": "unknown"}))], "dlq", attempts=2),
     "a wait for an invalid job is refused": Script([catch(wait("a", child() | {"lock_key": ""}))], "dlq"),
     "a wait that is used twice is refused": Script([SLEEP, SLEEP], "dlq"),
+    "a repeated step name stops the job": Script(
+        [step("a", write("a")), catch(step("a", write("b")), write("c"))], "dlq", writes=["a"]
+    ),
     "progress is no step": Script([step("progress")], "dlq"),
 }
 
