@@ -267,3 +267,13 @@ def test_rejects_that_a_policy_hides_are_not_said_to_be_deleted(platform):
     platform.conn.execute("drop policy hidden on mdm.aa_import")
     assert code != 0
     assert f"row-level security hides import {import_id}" in log
+
+
+def test_installer_clears_a_copy_for_all_tenants(platform):
+    enabled = "select distinct enabled from mdm.aa_webhook_endpoint"
+    assert True in platform.column(enabled)
+    with platform.copy("staging") as staging:
+        staging.execute(staging.dsn(INSTALLER), "select mdm.clear_jobs()")
+        assert staging.column(enabled) == [False]
+        assert staging.column("select distinct paused from mdm.aa_job_schedule") == [True]
+        assert staging.column("select id from mdm.aa_job") == []
