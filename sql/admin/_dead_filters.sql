@@ -21,12 +21,13 @@ set jit = off
 as $$
 declare
   v_filter jsonb := mdm._parse_dead_filter(p_filter);
+  v_candidate_ids bigint[] := coalesce(mdm._job_ids_of(v_filter), array(select mdm.find_jobs('dlq')));
 begin
   perform mdm._check_limit(p_limit);
   return array(
     select j.id
     from mdm.aa_job j
-    where j.id = any (array(select f.id from mdm.find_jobs('dlq') f (id)))
+    where j.id = any (v_candidate_ids)
       and j.status = 'dlq'
       and mdm._matches_filter(j, v_filter)
     order by j.id
@@ -70,6 +71,7 @@ set jit = off
 as $$
 declare
   v_filter jsonb := mdm._parse_dead_filter(p_filter);
+  v_candidate_ids bigint[] := coalesce(mdm._job_ids_of(v_filter), array(select mdm.find_jobs('dlq')));
   v_job mdm.aa_job;
   v_schedule_id bigint;
   v_schedule_ids bigint[] := array[]::bigint[];  -- the schedules of the chosen jobs
@@ -84,7 +86,7 @@ begin
   for v_job in
     select j.*
     from mdm.aa_job j
-    where j.id = any (array(select f.id from mdm.find_jobs('dlq') f (id)))
+    where j.id = any (v_candidate_ids)
       and j.status = 'dlq'
       and mdm._matches_filter(j, v_filter)
     order by j.id

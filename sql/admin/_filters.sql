@@ -42,14 +42,19 @@ end
 $$;
 
 -- Parses the filter of a function that changes many jobs, like _parse_filter.
--- Raises MJ006 for an empty filter: to select all jobs, the filter must say so with {"all": true}.
+-- Every such filter may have job_ids. Raises MJ006 for an empty filter: to select all jobs, the filter must say so with
+-- {"all": true}.
 create or replace function mdm._parse_bulk_filter(p_filter jsonb, p_keys text[])
 returns jsonb
 language plpgsql
 as $$
 declare
-  v_filter jsonb := mdm._parse_filter(p_filter, p_keys || '{all}');
+  v_filter jsonb := mdm._parse_filter(p_filter, p_keys || '{job_ids,all}');
 begin
+  if (v_filter -> 'job_ids')::text !~ '^[[](]|([0-9]{1,18}(, |]$))+)$' then
+    raise exception using errcode = 'MJ005', message = 'job_ids must be an array of job IDs',
+      hint = 'For example: {"job_ids": [7, 8]}.';
+  end if;
   -- Every error contains the empty string, and a status alone can match most of the table.
   if v_filter - '{all,status}'::text[] in ('{}', '{"last_error": ""}')
     and v_filter -> 'all' is distinct from 'true'
@@ -60,6 +65,17 @@ begin
   end if;
   return v_filter;
 end
+$$;
+
+-- Returns the job_ids of a filter from _parse_bulk_filter, or NULL if it has none.
+-- Callers look these jobs up, and pass the rest of the filter to _matches_filter.
+create or replace function mdm._job_ids_of(p_filter jsonb)
+returns bigint[]
+language sql
+immutable
+parallel safe
+as $$
+  select translate(p_filter ->> 'job_ids', '[]', '{}')::bigint[];
 $$;
 
 -- Returns whether a job matches a filter from _parse_filter.

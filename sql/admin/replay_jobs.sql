@@ -38,7 +38,8 @@ $$;
 comment on function mdm.replay_jobs(jsonb, int, boolean, text, uuid) is
   'Replays up to p_limit (1 to 10,000) dead jobs that match p_filter, each as replay_job does, and skips locked ones. '
   'Filter keys: job_kind, task, tenant (name or id), tenant_id (null for jobs without one), completed_after, '
-  'completed_before, last_error (substring), similar_error (from group_dead_jobs), all. This is a dry run unless '
+  'completed_before, last_error (substring), similar_error (from group_dead_jobs), job_ids (an array, such as the '
+  'result of a dry run), all. This is a dry run unless '
   'p_dry_run is false. Outcomes: replayed, would_replay, superseded (a newer job has the same idempotency key, or '
   'the job could overlap another run of a schedule without overlap; explain_job names the other job. These are '
   'listed only as far as the others leave room under p_limit). '

@@ -18,6 +18,7 @@ declare
   v_filter jsonb := mdm._parse_bulk_filter(p_filter,
     array['job_kind', 'status', 'tenant', 'tenant_id', 'last_error', 'similar_error', 'task']);
   v_kinds text[] := array(select distinct coalesce(v_filter ->> 'job_kind', k.job_kind) from mdm.aa_job_kind k);
+  v_job_ids bigint[] := mdm._job_ids_of(v_filter);
 begin
   perform mdm.require_isolation();
   perform mdm._check_limit(p_limit);
@@ -35,6 +36,7 @@ begin
       and j.available_at > v_now
       and not mdm._may_be_waiting(j.available_at)  -- also leaves out parked jobs
       and j.attempts > 0
+      and (v_job_ids is null or j.id in (select unnest(v_job_ids)))
       and mdm._matches_filter(j, v_filter)
     order by j.available_at, j.id
     limit coalesce(p_limit, 1000)

@@ -13,7 +13,8 @@ select j.id as job_id, j.job_kind, j.tenant_id, j.status, j.priority,
   nullif(left(case
     when j.job_kind like 'django.%' then j.payload ->> 'django_task'
     when j.job_kind like 'celery:%' then j.payload ->> 'task'
-  end, 300), '') as task  -- the expression of _task_name
+  end, 300), '') as task,  -- the expression of _task_name
+  j.claimed_at, j.completed_at
 from mdm.aa_job j
 where mdm.require_isolation();
 
@@ -31,3 +32,5 @@ comment on column mdm.v_job.has_due_time is
   'False while it waits, and if it was cancelled during a wait: its available_at is then a placeholder.';
 comment on column mdm.v_job.task is
   'The name of its Django or Celery task, if many tasks share its kind, such as django.default or celery:mail.';
+comment on column mdm.v_job.claimed_at is 'When its current or last run began; NULL while it is pending.';
+comment on column mdm.v_job.completed_at is 'When it ended; NULL while it is pending or running.';

@@ -73,6 +73,7 @@ GENERAL = {
         cleanup_step cleanup_jobs run_sql_jobs oldest_transaction _check_cron _cron_entries""",
     ":job": "get_django_task get_successor get_result_error is_job_uncommitted",
     "array[:job]": "explain_replay settle_emails settle_imports settle_scans settle_index_status",
+    ":job, null": "lock_unchanged_job",
     "'stop', array[:job]": "count_affected_children",
     "'1'": "find_holders",
     "now() - interval '1 hour'": "job_minutes",

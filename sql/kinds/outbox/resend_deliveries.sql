@@ -20,7 +20,9 @@ set jit = off
 as $$
 declare
   c_completed constant text[] := array['delivered', 'dlq'];
+  c_last_id constant bigint := 9223372036854775807;
   v_limit int;
+  v_is_dead_only boolean;
   v_began_at timestamptz;
   v_after bigint;
   v_endpoint record;
@@ -31,11 +33,12 @@ declare
 begin
   perform mdm.require_isolation();
   perform mdm.require_visible_rows(p_update => '{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
+  perform mdm._check_option_keys(p_options, '{limit, cursor, completed_by, dead_only}');
+  v_is_dead_only := coalesce((p_options ->> 'dead_only')::boolean, false);
   if num_nonnulls(p_event_id, p_since) <> 1 then
     raise exception using errcode = 'MJ005', message = 'pass either p_event_id or p_since',
       hint = 'p_event_id sends one event again, and p_since the events that were created since that time.';
   end if;
-  perform mdm._check_option_keys(p_options, '{limit, cursor}');
   v_limit := coalesce((p_options ->> 'limit')::int, 10000);
   perform mdm._check_row_limit(v_limit);
   v_began_at := (p_options #>> '{cursor, began_at}')::timestamptz;
@@ -46,25 +49,42 @@ begin
   end if;
   v_endpoint := mdm._require_endpoint(p_endpoint_id);
 
+  v_began_at := coalesce(v_began_at, (p_options ->> 'completed_by')::timestamptz, clock_timestamp());
   if p_event_id is not null then
-    v_event_ids := array[p_event_id];
-  else
-    v_began_at := coalesce(v_began_at, clock_timestamp());
+    v_event_ids := array(
+      select c.event_id
+      from mdm.aa_webhook_delivery c
+      where (c.event_id, c.endpoint_id) between (p_event_id, p_endpoint_id) and (p_event_id, p_endpoint_id)
+        and (p_options ->> 'completed_by' is null or c.completed_at <= v_began_at));
+  elsif v_is_dead_only then  -- a query of its own, for the index of dead deliveries
     v_event_ids := array(
       select c.event_id
       from mdm.aa_webhook_delivery c
       where c.endpoint_id = p_endpoint_id
-        and c.event_id > coalesce(v_after, -9223372036854775807)
+        and c.status = 'dlq'
+        and c.event_id > coalesce(v_after, -c_last_id)
         and c.completed_at <= v_began_at
         and exists (select from mdm.aa_outbox_event o where o.id = c.event_id and o.created_at >= p_since offset 0)
       order by c.event_id
       limit v_limit);
-    if cardinality(v_event_ids) = v_limit then
-      v_cursor := jsonb_build_object('began_at', v_began_at, 'after_event_id', v_event_ids[v_limit]);
-    end if;
+  else
+    v_event_ids := array(
+      select c.event_id
+      from mdm.aa_webhook_delivery c
+      where c.endpoint_id = p_endpoint_id
+        and c.event_id > coalesce(v_after, -c_last_id)
+        and c.completed_at <= v_began_at
+        and exists (select from mdm.aa_outbox_event o where o.id = c.event_id and o.created_at >= p_since offset 0)
+      order by c.event_id
+      limit v_limit);
   end if;
-  v_count := mdm._requeue_deliveries(p_endpoint_id, v_event_ids, c_completed,
-    jsonb_build_object('resent', true, 'event_id', p_event_id, 'since', p_since, 'reason', p_reason),
+  if p_since is not null and cardinality(v_event_ids) = v_limit then
+    v_cursor := jsonb_build_object('began_at', v_began_at, 'after_event_id', v_event_ids[v_limit]);
+  end if;
+  v_count := mdm._requeue_deliveries(p_endpoint_id, v_event_ids,
+    case when v_is_dead_only then '{dlq}' else c_completed end,
+    jsonb_build_object('resent', nullif(not v_is_dead_only, false), 'event_id', p_event_id,
+      'since', nullif(p_since, '-infinity'), 'reason', p_reason),
     p_actor_principal_id);
 
   if p_event_id is not null and not exists (
@@ -86,6 +106,7 @@ $$;
 comment on function mdm.resend_deliveries(uuid, bigint, timestamptz, jsonb, text, uuid) is
   'Sends events to an endpoint again, with the same webhook-id: either p_event_id, or those created since p_since, '
   'oldest first. Requeues delivered and dead deliveries, leaves those that are still waiting, and creates none. '
+  'The option dead_only leaves out delivered ones, and completed_by those that were delivered or died after a time. '
   'Returns {resent, cursor, endpoint_enabled, retention_cutoff}. One call requeues up to the option limit (1 to '
   '10,000, by default 10,000). While cursor is not null, commit, and repeat the call with the option cursor. '
   'retention_cutoff is null, or a time after p_since before which retention may have deleted events. Audited as '
