@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 
@@ -20,6 +21,7 @@ from factories.jobs import (
     make_job,
     make_kind,
     make_tenant,
+    refused,
     rows,
     status,
     statuses,
@@ -28,6 +30,9 @@ from factories.jobs import (
     violations,
 )
 from factories.outbox import make_endpoint, make_event
+from jobrunner.db.call import send
+from jobrunner.db.queries.confirmed import each_if_unchanged
+from jobrunner.db.queries.operator import discard_job
 from sessions import Connection, background, result, results, sqlstate, together, wait_until_blocked
 
 Session = Callable[..., Connection]
@@ -296,3 +301,14 @@ def test_second_to_register_a_kind_waits_for_the_first_and_changes_nothing(conn:
     first.commit()
     assert result(late) == [{"register_job_kind": {"max_attempts": 5}}]
     assert value(conn, "select max_attempts from mdm.aa_job_kind where job_kind = 'new'") == 5
+
+
+def test_confirmed_discard_sees_a_replay_that_commits_while_it_waits(conn: Connection, overlap: Callable) -> None:
+    dead = job(conn, make_job(conn, "dlq")["id"])
+    ends = {dead["id"]: dead["completed_at"].isoformat()}
+    [(_, discard)] = each_if_unchanged(
+        None, "discard", ends, partial(discard_job, reason=None, actor_principal_id=None)
+    )
+    with refused("MJ004"):
+        overlap(lambda early: act(early, "replay_job", dead["id"]), lambda late: send(late, discard))
+    assert status(conn, dead["id"]) == "pending"

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from html import unescape
 from typing import Any
+from urllib.parse import urlencode
 
 import httpx
 import uvicorn
@@ -42,9 +43,17 @@ class Browser:
         return " ".join(unescape(re.sub(r"<[^>]*>", " ", answer.text)).split())
 
     def post(self, path: str, **fields: Any) -> httpx.Response:
-        """Send a form of one of our pages."""
+        """Send a form of one of our pages. For an action, open its confirmation first, unless `form_id` is given."""
+        if "/act/" in path and "form_id" not in fields:
+            query = {name: text for name, text in fields.items() if name not in ("value", "reason")}
+            fields = self.form(f"{path}?{urlencode(query, doseq=True)}") | fields
         headers = {"origin": self.address, "sec-fetch-site": "same-origin"}
         return self.client.post(path, data=fields, headers=headers)
+
+    def form(self, path: str) -> dict[str, str]:
+        """Open a confirmation, and return the hidden fields of its form."""
+        page = self.get(path).text.partition("<main")[2]
+        return {name: unescape(text) for name, text in re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page)}
 
     def log_in(self, user: str, password: str = PASSWORD) -> Browser:
         """Log in; it has to succeed."""
@@ -62,14 +71,9 @@ def listed(browser: Browser, path: str) -> list[int]:
     return [int(job_id) for job_id in re.findall(r'<tr id="job-(\d+)"', browser.get(path).text)]
 
 
-def hidden_fields(browser: Browser, path: str) -> dict[str, str]:
-    hidden = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', browser.get(path).text)
-    return {name: unescape(text) for name, text in hidden}
-
-
 def confirm(browser: Browser, path: str) -> str:
     """Submit the form of a confirmation page and return the text of the page that follows."""
-    response = browser.post(path.partition("?")[0], **hidden_fields(browser, path))
+    response = browser.post(path.partition("?")[0], **browser.form(path))
     assert response.status_code == 303, response.text
     return browser.text(response.headers["location"])
 

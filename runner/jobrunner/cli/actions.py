@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Annotated, Any, Final, NamedTuple
@@ -18,6 +18,7 @@ from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import cell, show
 from jobrunner.cli.workflows import replay_notes
 from jobrunner.db.call import Call
+from jobrunner.db.queries import confirmed as shown_jobs
 from jobrunner.db.queries.operator import count_affected_children, get_job, unfinished_imports
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError
@@ -44,7 +45,10 @@ def one_by_one(
     """Show the jobs, ask, then act on each of them. Raises JobrunnerError if any is refused, or would be."""
     jobs = list(dict.fromkeys(jobs))
     notes = replay_notes(session, jobs) if verb == "replay" else []
+    calls: Iterable[tuple[int, Call[str]]] = ((job_id, act(job_id)) for job_id in jobs)
+    ends = {} if yes else shown_jobs.ends_of(session.run, jobs)
     if not yes:
+        calls = shown_jobs.each_if_unchanged(session.run, verb, ends, act)
         rehearsed = [_outcome(session.dry_run, job_id, act(job_id)) for job_id in jobs]
         if any(found.remedy for found in rehearsed):
             show(Outcome._fields, [found for found in rehearsed if found.remedy], as_json=as_json)
@@ -53,15 +57,19 @@ def one_by_one(
         states = [row for job_id in jobs for row in session.run(get_job(job_id=job_id)) or [(job_id, *gone)]]
         show(["job_id", "kind", "tenant", "status", "attempts", "last_error"], states, as_json=as_json)
         _warn(notes)
+        _warn_of_running(session, verb, jobs)
     _warn_of_imports(session, verb, jobs)
     if not yes and not confirmed(f"{_word(verb)} {jobs_text(len(jobs))}{_children(session, verb, jobs)}?"):
         return
-    outcomes = [_outcome(session.run, job_id, act(job_id)) for job_id in jobs]
+    outcomes = [_outcome(session.run, job_id, call) for job_id, call in calls]
     advice = {note.job_id: note.detail for note in notes if note.reason == "parent dead" and note.job_id in jobs}
     advised = [found._replace(remedy=found.remedy or advice.get(found.job_id)) for found in outcomes]
     show(Outcome._fields, advised, as_json=as_json)
     if yes:
         _warn([note for note in notes if advice.get(note.job_id) != note.detail])
+    else:
+        unfinished = [found.job_id for found in outcomes if not found.remedy and not ends[found.job_id]]
+        _warn_of_running(session, verb, unfinished, is_over=True)
     if any(found.remedy for found in outcomes):
         raise JobrunnerError(_refused(outcomes))
 
@@ -77,23 +85,30 @@ def in_bulk(
     yes: bool,
     as_json: bool,
 ) -> None:
-    """Show the jobs that match, ask, then act on them; with --yes act at once. `none` is printed if none matches."""
+    """Show the jobs that match, ask, then act on those; with --yes act at once. `none` is printed if none matches."""
     warn_of_unknown_kind(session, filter.get("job_kind"))
     call = partial(act, filter, limit=limit)
     may_warn = verb == "replay" or (verb in ABANDONING and filter.get("job_kind") in (None, "bulk_import"))
     planned = session.run(call(dry_run=True)) if may_warn or not yes else []
     changed = [job_id for job_id, outcome in planned if outcome.startswith("would_")]
+    before = None if yes else shown_jobs.deaths_before(session.run, verb, changed)
     if not yes:
         _show_outcomes(planned, limit, none, as_json=as_json)
     if verb == "replay":
         _warn(replay_notes(session, changed))
     _warn_of_imports(session, verb, changed)
-    if not yes:
-        count = len(changed)
-        which = jobs_text(count) if count == len(planned) else f"{count} of these {jobs_text(len(planned))}"
-        if not count or not confirmed(f"{_word(verb)} {which}{_children(session, verb, changed)}?"):
-            return
-    _show_outcomes(session.run(call(dry_run=False)), limit, none, as_json=as_json)
+    if yes:
+        _show_outcomes(session.run(call(dry_run=False)), limit, none, as_json=as_json)
+        return
+    _warn_of_running(session, verb, changed)
+    count = len(changed)
+    which = jobs_text(count) if count == len(planned) else f"{count} of these {jobs_text(len(planned))}"
+    if count and confirmed(f"{_word(verb)} {which}{_children(session, verb, changed)}?"):
+        outcomes, skipped = shown_jobs.change_in_bulk(session.run, verb, act, changed, before)
+        _show_outcomes(outcomes, limit, "no job was changed", as_json=as_json)
+        _warn_of_running(session, verb, [job_id for job_id, _ in outcomes], is_over=True)
+        if skipped:
+            typer.echo(skipped, err=True)
 
 
 def confirmed(question: str) -> bool:
@@ -125,6 +140,12 @@ def _children(session: Session, verb: str, job_ids: Sequence[int]) -> str:
 def _warn(notes: Sequence[Any]) -> None:
     for line in replay_warnings(notes):
         typer.echo(f"warning: {cell(line, cut=None)}", err=True)
+
+
+def _warn_of_running(session: Session, verb: str, job_ids: Sequence[int], *, is_over: bool = False) -> None:
+    if verb == "stop":
+        for line in shown_jobs.running_note(session.run, job_ids, is_over=is_over):
+            typer.echo(f"warning: {line}", err=True)
 
 
 def _warn_of_imports(session: Session, verb: str, job_ids: Sequence[int]) -> None:

@@ -15,7 +15,7 @@ from jobrunner.client.server_error import server_error
 from jobrunner.db.call import explain, first_line
 from jobrunner.errors import JobrunnerError
 from jobrunner.logs import event
-from jobrunner.web import actions, views
+from jobrunner.web import actions, confirmations, views
 from jobrunner.web.logins import Login
 from jobrunner.web.render import local_path, render
 from jobrunner.web.visit import ACTION_BYTES, FORM_BYTES, Visit
@@ -33,7 +33,7 @@ VIEWS: Final[dict[str, views.View]] = {
     "/runners": views.runners,
     "/webhooks": views.webhook_endpoints,
     "/webhooks/{endpoint}": views.webhook_deliveries,
-    "/act/{verb}": views.act,
+    "/act/{verb}": confirmations.page,
 }
 STATIC_TYPES: Final = {
     "/static/dashboard.css": "text/css",
@@ -80,14 +80,19 @@ def with_login(visit: Visit, login: Login) -> Response:
     route = _route(visit.path)
     assert route is not None
     view, parameters = route
+    # The refresh of another tab would take the result, and not show it.
+    shows_result = not visit.is_post and "hx-request" not in visit.headers
+    said = None
+    if shows_result:  # first: the second click of a double click abandons this page, and leaves the result again
+        said, login.said = login.said, None
     try:
         if visit.is_post:
             return _act(visit, login, parameters["verb"])
         template, values = view(login, visit.fields | parameters)
     except FAILURES as error:
+        login.said = login.said or said
         return failure(visit, error, login)
-    said = None
-    if "hx-request" not in visit.headers:  # the refresh of another tab would take the result, and not show it
+    if shows_result and login.said not in (None, said):  # the view has a note
         said, login.said = login.said, None
     return _render(visit, login, template, 200, said=said, **values)
 
@@ -104,19 +109,23 @@ def cookie_options(visit: Visit) -> dict[str, Any]:
 
 def failure(visit: Visit, error: Exception, login: Login | None = None) -> Response:
     """Answer an error with its remedy."""
+    return trouble(visit, *_status_and_text(visit, error), login)
+
+
+def _status_and_text(visit: Visit, error: Exception) -> tuple[int, str]:
     if isinstance(error, BAD_INPUT):
-        return trouble(visit, 400, "The URL or form has a missing or invalid value. Go back and try again.", login)
+        return 400, "The URL or form has a missing or invalid value. Go back and try again."
     if not isinstance(error, psycopg.Error):
-        return trouble(visit, 404 if isinstance(error, views.Missing) else 400, str(error), login)
+        return 404 if isinstance(error, views.Missing) else 400, str(error)
     state = error.sqlstate or ("22" if isinstance(error, psycopg.DataError) else "")
     status = next((status for part, status in STATUSES.items() if state.startswith(part)), 503)
     if status == 503:
         event(logging.WARNING, "database_lost", error=first_line(error), sqlstate=error.sqlstate)
         reason = explain(error) if server_error(error).is_read_only else first_line(error)
-        return trouble(visit, status, f"The database is unavailable: {reason}", login)
+        return status, f"The database is unavailable: {reason}"
     role = "mdm_admin" if visit.is_action else "mdm_monitor"
     remedies = {"42501": f"ask an administrator to grant {role} to this login"}
-    return trouble(visit, status, SLOW.get(state) or explain(error, remedies), login)
+    return status, SLOW.get(state) or explain(error, remedies)
 
 
 def rejection(visit: Visit, status: int) -> Response:
@@ -139,7 +148,19 @@ def _route(path: str) -> tuple[views.View, dict[str, str]] | None:
 def _act(visit: Visit, login: Login, verb: str) -> Response:
     if verb not in actions.allowed(login):
         return trouble(visit, 403, actions.not_allowed(login, verb), login)
-    login.said = actions.perform(login, verb, visit.fields)
+
+    def refusal(error: Exception) -> confirmations.Answer:
+        if not isinstance(error, FAILURES):
+            raise error
+        return confirmations.Answer(*_status_and_text(visit, error))
+
+    answer = confirmations.submit(login, verb, visit.fields, refusal)
+    if answer.causes:
+        template, values = confirmations.page(login, visit.fields | {"verb": verb}, answer)
+        return _render(visit, login, template, answer.status, **values)
+    if answer.status != 303:
+        return trouble(visit, answer.status, answer.text, login)
+    login.said = answer.text
     return redirect(visit, visit.fields.get("back"))
 
 

@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from browser import ADMIN, PASSWORD, Browser, hidden_fields
+from browser import ADMIN, PASSWORD, Browser
 from factories.jobs import enqueue, status
 from jobrunner.db.call import Call, function_call, value
 from jobrunner.errors import UsageError
@@ -75,7 +75,7 @@ END_SESSIONS = "select pg_terminate_backend(pid, 30000) from pg_stat_activity wh
 @pytest.mark.parametrize("lockout", LOCKOUTS)
 def test_locked_out_login_changes_nothing(olga, conn, lockout):
     job_id = enqueue(conn)
-    form = hidden_fields(olga, f"/act/discard?job_id={job_id}")
+    form = olga.form(f"/act/discard?job_id={job_id}")
     conn.execute(lockout)
     answer = olga.post("/act/discard", **form)
     assert answer.status_code == 401

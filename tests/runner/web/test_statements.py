@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from browser import ADMIN, MONITOR, Browser, confirm, hidden_fields, href, listed
+from browser import ADMIN, MONITOR, Browser, confirm, href, listed
 from factories.dashboard import bind
 from factories.jobs import age, call, claim_one, enqueue, make_tenant
 
@@ -46,7 +46,7 @@ def test_cancelled_job_is_not_called_failed(browser, conn):
 
 
 def test_result_says_that_each_runner_enforces_a_rate_by_itself(browser, conn):
-    hidden = hidden_fields(browser, f"/act/limit?job_kind=reindex&tenant={make_tenant(conn)}")
+    hidden = browser.form(f"/act/limit?job_kind=reindex&tenant={make_tenant(conn)}")
     answer = browser.post("/act/limit", **hidden, max_rate="1/s")
     assert "only Python runners enforce this rate, each by itself" in browser.text(answer.headers["location"])
 
@@ -65,7 +65,7 @@ def test_job_on_a_vanished_runner_says_when_it_returns(browser, conn):
 
 def test_refresh_of_another_tab_leaves_the_result_of_an_action(browser, conn):
     path = f"/act/stop?job_id={enqueue(conn)}"
-    browser.post("/act/stop", **hidden_fields(browser, path))
+    browser.post("/act/stop", **browser.form(path))
     assert "1 job cancelled" not in browser.get("/", **{"hx-request": "true"}).text
     assert "1 job cancelled" in browser.text("/")
 

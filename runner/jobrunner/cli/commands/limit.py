@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Final
 from uuid import UUID
 
@@ -95,6 +95,7 @@ def limit(
         chosen = [] if tenant is None else tenant_ids(session, [tenant])
         session.connection().add_notice_handler(_print_note)
         if changes and chosen:
+            _refuse_lone_burst(session, stored, chosen[0], changes)
             session.run(limits.set_tenant_limits(chosen[0], kind, changes, principal(actor)))
         elif writes:
             session.run(limits.set_limits(kind, stored, changes, principal(actor), is_shared=create))
@@ -112,6 +113,14 @@ def _list_shared_limits(session: Session, *, as_json: bool) -> None:
         for each in session.run(limits.shared_limits())
     ]
     show(("shared_limit", "kinds", *limits.LIMITS), rows, as_json=as_json)
+
+
+def _refuse_lone_burst(session: Session, stored: Any, tenant_id: UUID, changes: Mapping[str, str]) -> None:
+    """Raise UsageError for a burst where no rate applies, because set_tenant_limit would invent one."""
+    if "burst" not in changes or "max_rate" in changes or stored.max_rate_per_tenant:
+        return
+    if all(own.tenant_id != tenant_id or own.rps is None for own in session.run(limits.tenant_limits(stored.name))):
+        raise UsageError("this tenant has no rate that a burst could belong to: pass --max-rate too")
 
 
 def _show_limits(session: Session, name: str, tenants: Sequence[UUID], *, as_json: bool) -> None:

@@ -11,7 +11,7 @@ from jobrunner.cli.common import AsJson, Dsn, Yes
 from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import show
 from jobrunner.cli.session import open_session
-from jobrunner.db.queries.operator import job_runners, vanished_runner, vanished_runners
+from jobrunner.db.queries.operator import job_runners, still_silent, vanished_runner, vanished_runners
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
 from jobrunner.formatting import process
@@ -37,5 +37,8 @@ def recover(
         jobs = jobs_text(sum(each.running for each in found))
         names = ", ".join(process(each.runner_id) for each in found)
         if yes or not found or confirmed(f"recover {jobs} of {names}? If a runner is still alive, they may run twice."):
-            outcomes = [row for each in found for row in session.run(recover_runner(each.runner_id, crashed=True))]
+            runner_ids, notes = still_silent(session.run(job_runners()), [each.runner_id for each in found])
+            for note in notes:
+                typer.echo(note, err=True)
+            outcomes = [row for each in runner_ids for row in session.run(recover_runner(each, crashed=True))]
             show(["job_id", "outcome"], outcomes, as_json=as_json)

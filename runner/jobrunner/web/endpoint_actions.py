@@ -1,0 +1,44 @@
+"""Enables a webhook endpoint, and sends its deliveries again."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from jobrunner.db.queries import webhooks
+from jobrunner.web.forms import Fields, Preview
+from jobrunner.web.logins import Login
+
+
+def preview(login: Login, verb: str, fields: Fields) -> Preview:
+    """Show the endpoint's URL, and how many deliveries it will get."""
+    endpoint_id, event_id = UUID(fields["endpoint"]), _event_id(verb, fields)
+    endpoint = webhooks.find_endpoint(endpoint_id, login.ask)
+    facts, inputs = [("URL", endpoint.url)], {"reason": ""}
+    if verb == "enable-endpoint":
+        waiting = f"{endpoint.waiting:,}{' or more' if endpoint.waiting >= webhooks.COUNT_LIMIT else ''}"
+        return Preview("this endpoint", facts=[*facts, ("Waiting deliveries", waiting)], inputs=inputs)
+    warnings = webhooks.replay_warnings(endpoint_id, login.ask)
+    if verb == "resend-delivery":
+        return Preview("this delivery", facts=facts, warnings=warnings, inputs=inputs)
+    dead = login.ask(webhooks.count_dead(endpoint_id, event_id))
+    subject = webhooks.deliveries_text(dead.deliveries, "dead ")
+    return Preview(subject, dead, facts=facts, warnings=warnings, inputs=inputs, is_empty=not dead.deliveries)
+
+
+def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:
+    """Change the endpoint. A replay leaves out the deliveries that have died since the confirmation."""
+    endpoint_id, event_id, reason = UUID(fields["endpoint"]), _event_id(verb, fields), fields.get("reason") or None
+    if verb == "enable-endpoint":
+        return webhooks.describe_enabling(login.act(webhooks.enable_endpoint(endpoint_id, reason)))
+    if verb == "resend-delivery":
+        resent = login.act(webhooks.resend_deliveries(endpoint_id, reason, event_id=event_id))
+        return webhooks.describe_resending(resent, event_id)
+    dead = webhooks.Dead(*shown)
+    warnings = webhooks.replay_warnings(endpoint_id, login.ask)
+    count = login.act(webhooks.replay_counted(endpoint_id, event_id, dead, reason))
+    return " ".join([webhooks.describe_replay(count, endpoint_id, event_id, login.ask, dead.deliveries), *warnings])
+
+
+def _event_id(verb: str, fields: Fields) -> int | None:
+    return int(fields["event"]) if verb == "resend-delivery" or fields.get("event") else None

@@ -1,0 +1,126 @@
+"""The forms for the limits of a kind, a shared limit and a tenant. They store only the fields that were edited."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+from uuid import UUID
+
+import psycopg
+
+from jobrunner.db.call import Call
+from jobrunner.db.queries import limits
+from jobrunner.errors import UsageError
+from jobrunner.settings import RATE_OF_BURST
+from jobrunner.util.durations import parse_rate
+from jobrunner.web.forms import Fields, Mistake, Preview, cause_of, sentence
+from jobrunner.web.logins import Login
+
+FIELDS: Final = {"limit": limits.TENANT_LIMITS, "limit-kind": limits.KIND_LIMITS, "limit-shared": limits.LIMITS}
+DEFAULT_BURST: Final = 20  # of set_tenant_limit
+
+
+def preview(login: Login, verb: str, fields: Fields) -> Preview:
+    """Show the present limits. Raises UsageError for an unknown name."""
+    stored = _stored(login, verb, fields)
+    texts = _texts(login, verb, fields, stored)
+    shared = {each.name: each.name for each in login.ask(limits.shared_limits())} if "shared_limit" in texts else {}
+    if not shared:
+        texts.pop("shared_limit", None)
+    return Preview(stored.name, texts, inputs=texts, choices={"shared_limit": {"": "none"} | shared})
+
+
+def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:
+    """Store the fields whose text differs from what the form showed. Raises Mistake."""
+    stored = _stored(login, verb, fields)
+    typed = {name: fields[name].strip() for name in FIELDS[verb] if name in fields}
+    changes = {name: text for name, text in typed.items() if text != shown.get(name, "")}
+    if not changes:
+        return "Nothing was changed."
+    try:
+        notices = login.act_with_notices(_change(login, verb, fields, stored, changes))
+    except (UsageError, psycopg.Error) as error:
+        whole = {"": cause_of(error)}
+        raise Mistake(_causes(login, verb, fields, stored, changes) or whole, list(changes)) from error
+    if verb == "limit":
+        return " ".join([_describe_tenant_limits(stored, changes, _texts(login, verb, fields, stored)), *notices])
+    said = f"The limits of {stored.name} were changed."
+    if joined := changes.get("shared_limit"):
+        said += f" Its own limits and those of its tenants still apply, but cannot exceed {joined}."
+    return " ".join([said, *notices])
+
+
+def _stored(login: Login, verb: str, fields: Fields) -> Any:
+    """Return the limits of the kind or shared limit that a form is about."""
+    is_shared = verb == "limit-shared" or (verb == "limit" and "limit_name" in fields)
+    name = fields["limit_name" if is_shared else "job_kind"]
+    stored = login.ask(limits.limits_of(name))
+    if stored is None or stored.is_shared != is_shared:
+        raise UsageError(f"There is no {'shared limit' if is_shared else 'kind'} named {name}.")
+    return stored
+
+
+def _texts(login: Login, verb: str, fields: Fields, stored: Any) -> dict[str, str]:
+    """Return the fields of the form with their present values."""
+    values: Iterable[object]
+    if verb == "limit":
+        tenant_id = UUID(fields["tenant"])
+        own = [each for each in login.ask(limits.tenant_limits(stored.name)) if each.tenant_id == tenant_id]
+        values = (own[0].max_running, limits.format_rate(own[0].rps), own[0].burst) if own else (None, None, None)
+    else:
+        values = [getattr(stored, name) for name in FIELDS[verb]]
+    return {name: "" if value is None else str(value) for name, value in zip(FIELDS[verb], values, strict=True)}
+
+
+def _change(login: Login, verb: str, fields: Fields, stored: Any, changes: Fields) -> Call[None]:
+    if verb != "limit":
+        return limits.set_limits(stored.name, stored, changes)
+    texts = dict(changes)
+    if "burst" in texts:
+        texts.setdefault("max_rate", _texts(login, verb, fields, stored)["max_rate"])
+        has_rate, has_burst = (texts[name].lower() not in limits.NO_LIMIT for name in ("max_rate", "burst"))
+        if has_burst and not has_rate:
+            raise UsageError("a burst needs a rate: fill in both, or leave both empty")
+        if has_rate and not has_burst:
+            texts["burst"] = str(stored.burst_per_tenant or DEFAULT_BURST)
+        if has_rate and "max_rate" not in changes:
+            del texts["max_rate"]
+    return limits.set_tenant_limits(UUID(fields["tenant"]), stored.name, texts)
+
+
+def _causes(login: Login, verb: str, fields: Fields, stored: Any, changes: Fields) -> dict[str, str]:
+    """Find the fields that are refused, by trying one more at a time. A rate comes before its burst."""
+    accepted: dict[str, str] = {}
+    causes: dict[str, str] = {}
+    for name, text in changes.items():
+        if RATE_OF_BURST.get(name) in causes:
+            continue
+        try:
+            login.act(_change(login, verb, fields, stored, accepted | {name: text}), keep=False)
+        except (UsageError, psycopg.Error) as error:
+            causes[name] = _rate_problem(name, text) or cause_of(error)
+        else:
+            accepted[name] = text
+    return causes
+
+
+def _rate_problem(name: str, text: str) -> str | None:
+    """Say that a refused text is no rate at all. The database's words for that are meant for callers of SQL."""
+    try:
+        if name in RATE_OF_BURST.values():
+            parse_rate(text)
+    except ValueError as error:
+        return sentence(str(error))
+    return None
+
+
+def _describe_tenant_limits(stored: Any, changes: Fields, now: Fields) -> str:
+    said = []
+    if "max_running" in changes:
+        said.append(f"This tenant's limit for {stored.name} is now {now['max_running'] or 'the default'}.")
+    if changes.keys() != {"max_running"}:
+        rate = f"{now['max_rate']}, with a burst of {now['burst']}" if now["max_rate"] else "the default"
+        said.append(f"This tenant's rate for {stored.name} is now {rate}.")
+    if stored.shared_limit:
+        said.append(f"The shared limit {stored.shared_limit} applies as well.")
+    return " ".join(said)
