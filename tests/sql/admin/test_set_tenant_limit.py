@@ -143,7 +143,7 @@ def test_raising_a_rate_wakes_only_the_jobs_that_it_has_postponed(conn: Connecti
     postpone(conn, ours, idempotency_key="moved")
     enqueue(conn, tenant_id=ours, idempotency_key="moved", on_conflict="update", available_at=soon)
     details = [each["detail"] for each in call(conn, "explain_job", job_id=postponed)]
-    assert "postponed by a runner, for its tenant's rate or a --cap" in details
+    assert "postponed by a runner, for its tenant's rate limit or a --cap" in details
     limit(conn, ours, rps=0.5)
     assert claim(conn, limit=9) == []
     limit(conn, ours, rps=rps)
