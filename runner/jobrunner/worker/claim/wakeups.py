@@ -28,6 +28,9 @@ class Wakeups:
         self.claims = ClaimTimer(reporter.retries)
         self.schedules = ScheduleTimer()
         self.has_ended_job = False  # set by other threads
+        # A claim has parked jobs, maybe the successor of a job that runs here. Only a sweep wakes a successor.
+        self.has_parked = False
+        self.needs_sweep = False  # a job has ended since then
         self.listened_at = monotonic()
         self._config = config
         self._heartbeat = heartbeat
@@ -69,13 +72,16 @@ class Wakeups:
     def follow_ended_jobs(self, now: float) -> None:
         """Bring the timers forward, because the end of a job may have freed other work."""
         self.has_ended_job = False
+        if self.has_parked:
+            self.has_parked, self.needs_sweep = False, True
+            self.claims.expect_jobs()
         self.claims.notifications.skip_pause(now)
         self.schedules.job_ended(now)
 
     def _note_ended_job(self) -> None:
         """Have the fetcher look for the work that a job's end may have freed, if it would not hear of that at once."""
         self.has_ended_job = True
-        if self.claims.notifications.due_at < inf or self.schedules.awaits_ended_jobs(monotonic()):
+        if self.has_parked or self.claims.notifications.due_at < inf or self.schedules.awaits_ended_jobs(monotonic()):
             self.wake()
 
     def _follow(self, payloads: list[str]) -> None:
