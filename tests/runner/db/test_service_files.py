@@ -26,7 +26,8 @@ def staging(fresh_dsn, tmp_path, monkeypatch):
 
     define()
     monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
-    for name, value in {"PGHOST": str(tmp_path), "PGPORT": "1", "PGDATABASE": "live", "PGUSER": "nobody"}.items():
+    hosts = f"{tmp_path},{tmp_path}"  # psycopg would leave a single socket to libpq, which knows the service
+    for name, value in {"PGHOST": hosts, "PGPORT": "1", "PGDATABASE": "live", "PGUSER": "nobody"}.items():
         monkeypatch.setenv(name, value)
     return define
 
