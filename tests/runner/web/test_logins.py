@@ -105,3 +105,23 @@ def test_refused_login_keeps_the_name(dashboard, monkeypatch):
     page = Browser(dashboard).post("/login", user='ol"ga', password="wrong one").text
     assert 'name="user" value="ol&#34;ga"' in page
     assert "wrong one" not in page
+
+
+def test_open_session_keeps_working_when_no_connection_is_left(olga, conn, monkeypatch):
+    monkeypatch.setattr(logins, "PASSWORD_SECONDS", 0)
+    conn.execute("alter role olga connection limit 0")
+    assert olga.get("/jobs").status_code == 200
+    assert olga.post("/act/pause", job_kind="reindex").status_code == 303
+    conn.execute("alter role olga nologin")
+    assert olga.get("/jobs").status_code == 401
+
+
+def test_refused_password_is_not_tried_again(olga, guarded, conn):
+    """Requests that were waiting for their turn could otherwise lock the account."""
+    everybody = Logins(guarded.dsn())
+    login = everybody.find(everybody.open("olga", PASSWORD))
+    conn.execute("alter role olga password 'new'")
+    assert not login.is_accepted(is_change=True)
+    conn.execute(f"alter role olga password '{PASSWORD}'")
+    assert not login.is_accepted(is_change=True)
+    everybody.close_all()
