@@ -12,8 +12,8 @@ from jobrunner.db.queries import cool_downs, dashboard, operator
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.formatting import pause_effect, process
 from jobrunner.web import endpoint_actions, job_actions, limit_actions, signal_actions
-from jobrunner.web.formats import plural
-from jobrunner.web.forms import Fields, Preview
+from jobrunner.web.formats import plural, timestamp
+from jobrunner.web.forms import Fields, Mistake, Preview
 from jobrunner.web.logins import Login
 
 NOT_ALLOWED: Final = "This action needs a dashboard started with --changes and a login that has mdm_admin."
@@ -82,14 +82,28 @@ def _recover(login: Login, verb: str, fields: Fields, shown: Any) -> str:
 
 def _preview_kind(login: Login, verb: str, fields: Fields) -> Preview:
     kind = fields["job_kind"]
+    pause, facts = _present_pause(login, kind)
     if verb == "resume":
-        return Preview(kind)
+        return Preview(kind, pause, facts=facts)
     effect = pause_effect(kind, stops_jobs=login.ask(operator.pause_stops_jobs(kind)))
-    return Preview(kind, effect=effect, inputs={"hours": "1", "reason": ""}, choices={"hours": PAUSES})
+    return Preview(kind, pause, effect, facts, inputs={"hours": "1", "reason": ""}, choices={"hours": PAUSES})
+
+
+def _present_pause(login: Login, name: str) -> tuple[list[Any] | None, list[tuple[str, str]]]:
+    """Return what tells a kind's pause from another, and its description. `extend_pause` may keep moving its end."""
+    for kind in login.ask(dashboard.job_kinds()):
+        if kind.job_kind == name and kind.paused:
+            until = timestamp(kind.paused_until) if kind.paused_until else "resumed"
+            text = f"until {until}: {kind.paused_reason}" if kind.paused_reason else f"until {until}"
+            return [kind.paused_until is None, kind.paused_reason], [("Paused", text)]
+    return None, []
 
 
 def _change_kind(login: Login, verb: str, fields: Fields, shown: Any) -> str:
     kind = fields["job_kind"]
+    if _present_pause(login, kind)[0] not in (None, shown):
+        cause = f"Nothing was changed, because {kind} was paused meanwhile. Confirm again to override that pause."
+        raise Mistake({"": cause}, ["hours", "reason"])
     if verb == "pause":
         hours = int(fields.get("hours") or 0)
         until = datetime.now(UTC) + timedelta(hours=hours) if hours else None

@@ -424,3 +424,21 @@ def test_endpoint_confirmations_show_the_url_and_the_count(admin, conn):
     conn.execute("update mdm.aa_webhook_delivery set completed_at = now() where event_id = %s", [events[0]])
     assert "2 deliveries replayed. Skipped, because" in send_form(admin, "replay-deliveries", form)
     assert states(conn) == ["dlq", "pending", "pending"]
+
+
+@pytest.mark.parametrize("verb", ["pause", "resume"])
+def test_pause_that_was_not_shown_is_neither_shortened_nor_ended(admin, conn, verb):
+    call(conn, "pause_kind", job_kind="reindex", until="2100-01-01", reason="deployment")
+    form = opened(admin, verb, {"job_kind": "reindex", "hours": "1"})
+    call(conn, "pause_kind", job_kind="reindex", reason="wrong prices")
+    before = every_row(conn)
+    page = admin.post(f"/act/{verb}", **form).text
+    assert "reindex was paused meanwhile" in page
+    assert "until resumed: wrong prices" in page
+    assert every_row(conn) == before
+
+    call(conn, "pause_kind", job_kind="reindex", until="2100-01-02", reason="deployment")
+    form = opened(admin, verb, {"job_kind": "reindex", "hours": "1"})
+    call(conn, "pause_kind", job_kind="reindex", until="2100-01-03", reason="deployment")  # only extended
+    said = send_form(admin, verb, form)
+    assert ("reindex is paused for an hour." if verb == "pause" else "reindex was resumed.") in said
