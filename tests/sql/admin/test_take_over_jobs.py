@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from factories.jobs import call, claim, enqueue, ids, refused, rows, status, value, violations
+from factories.jobs import call, claim, enqueue, ids, make_kind, refused, rows, status, value, violations
 from factories.outbox import endpoint, make_endpoint
 from installed import bind_to_tenant
 
@@ -94,6 +94,18 @@ def test_clearing_pauses_schedules_and_endpoints_only_in_a_copy(conn, kind, tena
     job_id = enqueue(conn, kind)
     assert ids(claim(conn, kind)) == [job_id]
     assert violations(conn) == {}
+
+
+def test_clearing_a_copy_leaves_no_job_of_a_cleanup_function(conn, kind):
+    """Such a job might tell a customer that the order has failed, while production completes it."""
+    with conn.transaction(force_rollback=True):
+        conn.execute(f"""
+            create function public.apologize(bigint[]) returns int language sql security definer
+            return (select count(mdm.enqueue_job('{make_kind(conn, "apology")}')) from unnest($1))""")
+        enqueue(conn, make_kind(conn, kind, cleanup_function="public.apologize"))
+        become_copy(conn)
+        assert value(conn, "select mdm.clear_jobs()") == 1
+        assert value(conn, "select count(*) from mdm.aa_job") == 0
 
 
 def test_clearing_a_copy_waits_for_an_enqueue_in_flight(conn, connect, kind):
