@@ -19,7 +19,7 @@ from typing import IO, Any, Final
 from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.execution.outcome import VALUE_BYTES, DroppedResult
 from jobrunner.job import Context, Handler, Job, Traits, set_traits
-from jobrunner.logs import event
+from jobrunner.logs import event, secrets_of
 from jobrunner.platforms import SIGKILL, signal_group, unblock_pipe
 from jobrunner.util.anonymous_file import anonymous_file
 
@@ -105,7 +105,8 @@ def program(argv: Sequence[str]) -> Handler:
         if code:
             raise ProgramFailed(f"{f'exit code {code}' if code > 0 else f'signal {-code}'}: {stderr.text}")
         if stderr.text:
-            ctx.logger.info(stderr.text)
+            secrets = secrets_of(ctx)
+            ctx.logger.info(secrets.for_log(stderr.text) if secrets else stderr.text)
         return _result(stdout, ctx)
 
     set_traits(run, Traits(cleanup_seconds=TERM_SECONDS + 1))
