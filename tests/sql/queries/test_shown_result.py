@@ -33,6 +33,9 @@ def shown(conn, secret, result, *, step=None):
         ("dact", {"token": "fresh", "link": "/fresh"}, {"token": "[redacted]", "link": "/[redacted]"}),
         (LONG, ["a", f"b {LONG[:40]}...", "c", LONG, "z"], ["a", "b [redacted]", "c", "[redacted]", "z"]),
         ("s3\x02cret", ["\x01\x02", "a s3\x02cret"], ["\x01\x02", "a [redacted]"]),
+        ("Ada@example.org", [r'{"to": "ada\u0040example.org"}'], ['{"to": "[redacted]"}']),
+        ("s3cret\nkey", ["  | Error: s3cret\n  | key"], ["  | Error: [redacted]"]),
+        (4711, 4711, "[redacted]"),
         ("s3cret", [], []),
         (None, ["a"], ["a"]),
     ],
@@ -45,6 +48,11 @@ def test_large_result_keeps_its_length(conn):
     result = {"rows": ROWS, "links": [f"/{number}/s3cret" for number in range(500)], "text": "x" * 70000 + "s3cret"}
     links = [f"/{number}/[redacted]" for number in range(500)]
     assert shown(conn, "s3cret", result) == {"rows": ROWS, "links": links, "text": "x" * 70000 + "[redacted]"}
+
+
+def test_many_addresses_are_masked_in_any_case(conn):
+    addresses = [f"Person.{number}@example.org" for number in range(250)]
+    assert shown(conn, addresses, [f"to {each.lower()}" for each in addresses]) == ["to [redacted]"] * 250
 
 
 def test_secret_of_a_step_is_masked(conn):
