@@ -149,3 +149,16 @@ def test_raising_a_rate_wakes_only_the_jobs_that_it_has_postponed(conn: Connecti
     limit(conn, ours, rps=rps)
     assert ids(claim(conn, limit=9)) == [postponed]
     assert violations(conn) == {}
+
+
+def test_rates_of_different_tenants_do_not_wait_for_each_other(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
+    """Two requests that change several kinds each could otherwise deadlock."""
+    ours, other = make_tenant(conn), make_tenant(conn)
+    first, second = connect(), connect(options="-c lock_timeout=5s")
+    with first.transaction():
+        limit(first, ours, rps=1)
+        limit(second, other, rps=2)
+    rates = {each["tenant_id"]: each["rps"] for each in call(conn, "rate_limits", kinds=[KIND])}
+    assert rates == {ours: 1, other: 2}
