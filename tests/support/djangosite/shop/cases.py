@@ -11,7 +11,7 @@ from unittest.mock import patch
 from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
-from django.db import connection, transaction
+from django.db import DataError, connection, transaction
 from django.test import TestCase, TransactionTestCase, override_settings
 from django.utils import timezone
 
@@ -105,6 +105,29 @@ class Workflows:
 
         assert "A replay runs 'lost' again" in self.start(workflow).last_error
         assert items() == ["tea"]
+
+    def test_retry_stops_at_steps_whose_job_or_callback_was_rolled_back(self):
+        def workflow(ctx):
+            with transaction.atomic():
+                Order.objects.create(item="tea")
+                ctx.step("status", lambda: jobs.status(0))
+                ctx.step("job", count_orders.enqueue)
+                ctx.step("callback", lambda: transaction.on_commit(lambda: None))
+                raise OSError
+
+        self.start(workflow)
+        assert "A replay runs 'job', 'callback' again" in self.go_on("run_job_now").last_error
+
+    def test_step_after_a_failed_query_keeps_its_error(self):
+        def workflow(ctx):
+            with transaction.atomic():
+                try:
+                    connection.cursor().execute("select 1 / 0")
+                except DataError:
+                    ctx.step("alert", lambda: None)
+                    raise
+
+        assert "division by zero" in self.start(workflow).last_error
 
     def test_handler_that_deals_with_the_rollback_and_returns_is_done(self):
         def workflow(ctx):
@@ -277,6 +300,16 @@ class WithARunner(Workflows, Tasks, TransactionTestCase):
 
         self.start(workflow)
         assert (self.go_on("run_job_now").result, items()) == (1, ["tea"])
+
+    def test_retry_skips_steps_whose_statements_have_changed_nothing(self):
+        def workflow(job, ctx):
+            with transaction.atomic():
+                ctx.step("report", lambda: len(Order.objects.raw("with o as (table shop_order) table o")))
+                ctx.step("rename", lambda: Order.objects.update(item="tea"))
+                return 1 / (job.attempts - 1)
+
+        self.start(workflow)
+        assert self.go_on("run_job_now").result == 1
 
     def test_step_commits_together_with_the_job(self):
         def workflow(ctx):
