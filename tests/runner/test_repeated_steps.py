@@ -91,12 +91,39 @@ def test_steps_of_one_name_under_gather_stop_before_the_second_runs(shop):
     shop.assert_repair_sends_each_invoice_once(shop.start(bill))
 
 
-def test_step_inside_other_steps_may_not_repeat_either(shop):
+def test_step_inside_other_steps_may_not_repeat_either_even_in_a_replay(shop):
     def bill(ctx):
         for customer in CUSTOMERS:
             ctx.step(customer, partial(shop.invoice, ctx, customer))
 
+    assert shop.start(bill).last_error.startswith(STOPPED)
+    call(shop.conn, "replay_job", job_id=shop.job_id)
+    shop.assert_repair_sends_each_invoice_once(shop.run())
+
+
+def test_step_inside_other_steps_may_not_repeat_after_a_wait(shop):
+    async def bill(ctx):
+        async def serve(customer):
+            await shop.invoice(ctx, customer)
+
+        for customer in CUSTOMERS:
+            await ctx.step(customer, partial(serve, customer))
+            await ctx.sleep(f"after {customer}", 0)
+
     shop.assert_repair_sends_each_invoice_once(shop.start(bill))
+
+
+def test_handler_that_runs_inside_a_step_has_its_own_names(shop):
+    @Jobs().handler
+    def bill_ada(ctx):
+        shop.invoice(ctx, "ada")
+
+    def bill(ctx):
+        ctx.step("ada", bill_ada.run)
+        ctx.sleep("embargo", 0)
+        shop.invoice(ctx, "bob")
+
+    assert (shop.start(bill).status, shop.sent) == ("done", ["ada", "bob"])
 
 
 def test_name_is_refused_while_its_call_runs_in_another_thread(shop):

@@ -12,7 +12,7 @@ from typing import Final
 RECORDED: Final[ContextVar[tuple[object, int]]] = ContextVar("recorded", default=(None, 0))
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class OuterStep:
     """The outermost step around the caller. It may finish after its run has ended, unless it was the cause."""
 
