@@ -68,7 +68,7 @@ class Workflows:
             ctx.sleep("embargo", 0)
 
         stopped = self.start(workflow)
-        assert "step 'order' wrote rows inside atomic(), and wait 'embargo' ended the run" in stopped.last_error
+        assert "step 'order' wrote or locked rows inside atomic(), and wait 'embargo' ended" in stopped.last_error
         is_repaired.append(True)
         assert (self.go_on("replay_job").status, items()) == ("done", ["tea", "milk"])
 
@@ -90,7 +90,7 @@ class Workflows:
         self.start(workflow)
         stopped = self.go_on("run_job_now")
         assert (stopped.status, items(), charges) == ("dlq", [], ["debit", "fee"])
-        assert stopped.last_error.startswith("Contradiction: step 'debit' wrote rows inside atomic()")
+        assert stopped.last_error.startswith("Contradiction: step 'debit' wrote or locked rows inside atomic()")
         assert "A replay runs 'debit', 'fee' again" in stopped.last_error
         assert (self.go_on("replay_job").status, items()) == ("done", ["debit", "fee", "credit"])
 
