@@ -26,6 +26,7 @@ from jobrunner.kinds.email.message import compose
 from jobrunner.kinds.email.sessions import Loan, session_pool
 from jobrunner.kinds.email.settings import HOST, HOST_VALUE, SmtpSettings, check_smtp
 from jobrunner.kinds.environ import read_settings
+from jobrunner.payload.batch_counts import without_batch_counts
 
 PROVIDER: Final = "smtp"
 # How often a job on its last attempt checks whether the provider works again.
@@ -64,7 +65,9 @@ def email_send(job: Job, ctx: Context) -> None:
     and the completion of the job are one commit.
     """
     settings = read_settings(SmtpSettings.from_environ)
-    mails = deque(compose(job.payload, settings.sender, settings.allowed_senders))
+    advice = "send the mail from a callback of your own that has the parameter `batch: dict`"
+    payload = without_batch_counts(job.payload, to_run_anyway=advice)
+    mails = deque(compose(payload, settings.sender, settings.allowed_senders))
     pool = session_pool(settings.host, settings.port)
     keep_rule = KeepRule(ctx)
     may_reuse = True
