@@ -6,7 +6,7 @@ into `other`, there is no label of a tenant, an error or a worker.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
@@ -14,6 +14,7 @@ import prometheus_client
 from prometheus_client import CollectorRegistry
 
 from jobrunner.job import ClaimedRow
+from jobrunner.metrics.histograms import Histograms
 
 OTHER: Final = "other"
 # Seconds. Waiting goes from an idle queue to a backlog of days, running from a few milliseconds to the longest kinds.
@@ -54,9 +55,10 @@ class PrometheusMeter(Meter):
         def counter(name: str, text: str, *labels: str) -> prometheus_client.Counter:
             return prometheus_client.Counter(name, text, labels, registry=registry)
 
-        def histograms(name: str, text: str, bounds: Sequence[float]) -> dict[str, prometheus_client.Histogram]:
-            family = prometheus_client.Histogram(name, text, ["kind"], buckets=bounds, registry=registry)
-            return {kind: family.labels(kind) for kind in (*self._kinds, OTHER)}
+        def histograms(name: str, text: str, bounds: Sequence[float]) -> Histograms:
+            made = Histograms(name, text, bounds, (*self._kinds, OTHER))
+            registry.register(made)
+            return made
 
         self._kinds = frozenset(kinds)
         self._latency = histograms(
@@ -79,14 +81,18 @@ class PrometheusMeter(Meter):
 
     def claimed(self, rows: Sequence[ClaimedRow]) -> None:
         """Observe how old the jobs are, and how long they were due; by the server's clock alone."""
+        by_kind: defaultdict[str, list[ClaimedRow]] = defaultdict(list)
         for row in rows:
-            kind = self._folded(row.job_kind)
-            # After a step of the clock, these could be negative.
-            self._latency[kind].observe(max(row.claimed_epoch - row.created_epoch, 0))
-            self._waited[kind].observe(max(row.claimed_epoch - max(row.available_epoch, row.created_epoch), 0))
+            by_kind[row.job_kind].append(row)
+        for job_kind, claimed in by_kind.items():
+            kind = self._folded(job_kind)
+            self._latency.observe(kind, [row.claimed_epoch - row.created_epoch for row in claimed])
+            self._waited.observe(
+                kind, [row.claimed_epoch - max(row.available_epoch, row.created_epoch) for row in claimed]
+            )
 
     def ran(self, job_kind: str, seconds: float) -> None:
-        self._processing[self._folded(job_kind)].observe(seconds)
+        self._processing.observe_one(self._folded(job_kind), seconds)
 
     def ended(self, kinds: Iterable[str], outcome: str) -> None:
         for kind, count in Counter(kinds).items():
