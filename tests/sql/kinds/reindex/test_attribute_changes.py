@@ -164,6 +164,13 @@ def test_job_survives_a_renamed_or_deleted_type(conn, thing, entity):
     assert run_reindexes(conn) == [0]
 
 
+def test_job_with_a_type_id_can_be_the_callback_of_a_batch(conn, thing, entity):
+    set_searchable(conn, thing, "note")
+    counts = '{"batch": {"done": 1, "dlq": 0, "failed": 0, "deleted": 0}}'
+    conn.execute("update mdm.aa_job set payload = payload || %s::jsonb where job_kind = 'reindex'", [counts])
+    assert run_reindexes(conn) == [1]
+
+
 @pytest.mark.parametrize("type_id", ["thing", 7, None])
 def test_type_id_that_is_no_uuid_is_refused(conn, type_id):
     enqueue(conn, payload={"entity_type_id": type_id})
