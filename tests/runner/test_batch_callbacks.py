@@ -67,7 +67,8 @@ def test_callback_is_enqueued_by_hand_after_a_discard(conn, is_closed):
     if is_closed:
         move.act("replay", move.callback_id)
     error = move.run().last_error
-    assert "(1 deleted). A deleted job cannot be replayed, so discard this job, and enqueue it yourself" in error
+    assert "(1 deleted). A deleted job cannot be replayed, so copy its payload without `batch`" in error
+    assert "discard this job, and enqueue it yourself" in error
     assert move.deleted == []
 
     move.act("discard", move.callback_id)

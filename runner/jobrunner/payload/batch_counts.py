@@ -18,7 +18,7 @@ def without_batch_counts(payload: dict[str, Any], *, to_run_anyway: str) -> dict
     failures = ", ".join(f"{counts[name]} {word}" for name, word in FAILURES.items() if counts[name])
     if not failures:
         return {name: value for name, value in payload.items() if name != "batch"}
-    by_hand = "discard this job, and enqueue it yourself once their work is done"
+    by_hand = "copy its payload without `batch`, discard this job, and enqueue it yourself once their work is done"
     if counts["deleted"]:
         remedy = f"A deleted job cannot be replayed, so {by_hand}"
     else:
