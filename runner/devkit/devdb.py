@@ -38,7 +38,7 @@ def load(root: Path) -> Server | None:
     try:
         state = json.loads(_state_file(root).read_text(encoding="utf-8"))
         return Server(Path(state["bin"]), Path(state["base"]), Path(state["socket_dir"]), int(state["port"]))
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return None
 
 

@@ -86,7 +86,7 @@ def running_pid(server: Server) -> int | None:
     try:
         pid = int((server.data / "postmaster.pid").read_text().splitlines()[0])
         os.kill(pid, 0)
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
     cwd = Path(f"/proc/{pid}/cwd")
     if Path("/proc/self/cwd").exists() and not (cwd.exists() and cwd.samefile(server.data)):

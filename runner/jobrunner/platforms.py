@@ -18,11 +18,9 @@ import threading
 from collections.abc import Callable, Collection, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from jobrunner.errors import UsageError
-
-T = TypeVar("T")
 
 STDIN: Final = 0
 IS_UNIX: Final = sys.platform != "win32"
@@ -107,7 +105,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     return asyncio.new_event_loop() if IS_UNIX else asyncio.SelectorEventLoop()
 
 
-def run_coroutine(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_coroutine[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Like `asyncio.run`, on a loop such as `new_event_loop` returns."""
     with asyncio.Runner(loop_factory=None if IS_UNIX else new_event_loop) as runner:
         return runner.run(coroutine)

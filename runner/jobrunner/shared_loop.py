@@ -101,7 +101,7 @@ def shared_loop() -> SharedLoop:
     return next(_usable_loops())
 
 
-def run_shared(awaitable: Awaitable[T], *, in_this_thread: bool) -> T:
+def run_shared[T](awaitable: Awaitable[T], *, in_this_thread: bool) -> T:
     """Await something on the first loop that no other caller is using. An interrupt cancels it.
 
     It has the caller's context variables. With `in_this_thread`, it can also use what is tied to the caller's thread,

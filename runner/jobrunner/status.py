@@ -6,12 +6,12 @@ import json
 from dataclasses import dataclass
 from datetime import datetime
 from types import EllipsisType
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 from uuid import UUID
 
 from jobrunner.payload.decoding import load
 
-TenantFilter: TypeAlias = UUID | str | EllipsisType | None  # None means no tenant, so the default `...` means any
+type TenantFilter = UUID | str | EllipsisType | None  # None means no tenant, so the default `...` means any
 
 
 @dataclass(frozen=True, slots=True)

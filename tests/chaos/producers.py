@@ -57,7 +57,7 @@ class Producer(threading.Thread):
             else:
                 self._conn.rollback()
                 self.rolled_back.add(key)
-        except (psycopg.Error, pg8000.dbapi.Error, OSError):
+        except psycopg.Error, pg8000.dbapi.Error, OSError:
             self.outages += 1
             conn, self._conn = self._conn, None
             if conn is not None:

@@ -169,7 +169,7 @@ def outcome(session, statement):
     """Return the rows, or the whole error. It is a fault of the test if the statement fits no function."""
     try:
         cursor = session.execute(statement.encode())
-    except (errors.UndefinedFunction, errors.AmbiguousFunction, errors.SyntaxError):
+    except errors.UndefinedFunction, errors.AmbiguousFunction, errors.SyntaxError:
         raise
     except psycopg.Error as error:
         return str(error)

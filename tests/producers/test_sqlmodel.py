@@ -4,10 +4,10 @@ import asyncio
 import sys
 from importlib import import_module
 from types import ModuleType
+from warnings import deprecated
 
 import pytest
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
-from typing_extensions import deprecated
 
 from factories.jobs import make_kind, status
 from jobrunner import Jobs

@@ -20,7 +20,7 @@ def is_running(pid):
     """Whether the process exists and is not a zombie."""
     try:
         return proc_path(int(pid), "stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

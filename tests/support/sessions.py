@@ -6,12 +6,11 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 
 Connection = psycopg.Connection[Any]
-T = TypeVar("T")
 
 DEADLINE_SECONDS = 120.0
 # No wait of these tests is longer; whatever hangs is an error of its session.
@@ -20,7 +19,7 @@ OPTIONS = "-c statement_timeout=100s"
 NO_WAIT = f"{OPTIONS} -c lock_timeout=1s"
 
 
-def background(function: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:
+def background[T](function: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:
     """Run a call in a thread of its own."""
     future: Future[T] = Future()
 
@@ -34,7 +33,7 @@ def background(function: Callable[..., T], *arguments: Any, **options: Any) -> F
     return future
 
 
-def result(future: Future[T]) -> T:
+def result[T](future: Future[T]) -> T:
     """Return what a call in the background gave, or raise what it raised."""
     return future.result(DEADLINE_SECONDS)
 
@@ -62,7 +61,7 @@ def is_blocked(observer: Connection, pid: int) -> bool:
     return row is not None and bool(row[0])
 
 
-def together(calls: Sequence[Callable[[], T]]) -> list[Future[T]]:
+def together[T](calls: Sequence[Callable[[], T]]) -> list[Future[T]]:
     """Start calls at the same moment and wait until all of them have ended."""
     barrier = threading.Barrier(len(calls))
 
@@ -76,7 +75,7 @@ def together(calls: Sequence[Callable[[], T]]) -> list[Future[T]]:
     return futures
 
 
-def results(calls: Sequence[Callable[[], T]]) -> list[T]:
+def results[T](calls: Sequence[Callable[[], T]]) -> list[T]:
     """Start calls at the same moment and return what they gave; raise what one of them raised."""
     return [future.result() for future in together(calls)]
 

@@ -186,7 +186,7 @@ def _retry_conflicts(statement: Callable[[], object]) -> None:
     def succeeds() -> bool:
         try:
             statement()
-        except (psycopg.errors.SerializationFailure, psycopg.errors.LockNotAvailable):
+        except psycopg.errors.SerializationFailure, psycopg.errors.LockNotAvailable:
             return False
         return True
 

@@ -131,7 +131,7 @@ class Attempt:
         """Show the job's progress. The next heartbeat saves it."""
         self.final_steps["progress"] = json.loads(encode({"done": done, "total": total, "note": note}))
 
-    def run(self, handler: Callable[[Any, "Attempt"], Any]) -> None:
+    def run(self, handler: Callable[[Any, Attempt], Any]) -> None:
         try:
             try:
                 result = handler(self.job, self)

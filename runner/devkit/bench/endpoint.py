@@ -39,7 +39,7 @@ def endpoint() -> Iterator[Endpoint]:
                 await read_post(reader)
                 made.posts += 1
                 writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             writer.close()
 
     async def serve() -> None:

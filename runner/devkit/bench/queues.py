@@ -224,7 +224,7 @@ def _installed_version(peer: Queue) -> str:
     command = [interpreter(peer), *(python if peer.needs else ["-p", NODE_VERSION, peer.name])]
     try:
         return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.strip()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         where = peer.variable if peer.needs else f"{peer.variable} and NODE_PATH"
         raise PeerError(peer, f"{interpreter(peer)} cannot load it; check {where}") from None
 

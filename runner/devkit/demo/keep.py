@@ -38,7 +38,7 @@ def keep_desk(dsn: str, directory: Path) -> tuple[int, str] | None:
     def answers(pid: int) -> bool:
         try:
             return bool(urlopen(f"http://{address()}/healthz", timeout=START_SECONDS).read())
-        except (URLError, ValueError):
+        except URLError, ValueError:
             return False
 
     arguments = ["web", "--changes", "--no-passwords", "--port", str(free_port())]
@@ -61,7 +61,7 @@ def _keep(
         pid = int(pid_file.read_text())
         if b"jobrunner" in _command_line(pid):
             return pid
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     with (directory / f"{name}.log").open("wb") as log:
         process = subprocess.Popen(

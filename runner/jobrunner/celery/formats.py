@@ -19,7 +19,7 @@ def own_format(app: Any) -> Any:
     """Return the application's `result_serializer`, if that is not JSON and the application accepts it."""
     try:
         found = _Format(app)
-    except (KeyError, SerializerNotInstalled):
+    except KeyError, SerializerNotInstalled:
         return None
     return found if found.serializer != "json" and found.content_type in (found.accept or ()) else None
 

@@ -79,7 +79,7 @@ def signal_number(name: str | int | None) -> int:
             return int(number)
     try:
         return int(signal.Signals(signal_names.signum(name or "SIGTERM")))
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         raise ValueError(f"there is no signal {name!r}: use a name such as SIGTERM") from None
 
 

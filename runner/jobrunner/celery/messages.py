@@ -75,7 +75,7 @@ def load(stored: Mapping[str, Any]) -> Message:
     try:
         fields = json.loads(stored[MESSAGE_KEY])
         return Message(**{name: fields[name] for name in Message.__slots__})
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise PermanentError("the payload is not a Celery message: send jobs of this kind with .delay()") from None
 
 

@@ -21,5 +21,5 @@ def load_for_display(data: str | bytes) -> Any:
             json.dumps(json.loads(padded))
             check_depth(padded)
         return json.loads(text)
-    except (RecursionError, ValueError):
+    except RecursionError, ValueError:
         return f"{text[:SHOWN_CHARACTERS]}… (truncated)"

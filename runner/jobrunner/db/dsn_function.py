@@ -12,11 +12,11 @@ import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import Final, TypeAlias
+from typing import Final
 
 from jobrunner.db.connect_failures import DsnError
 
-Dsn: TypeAlias = str | Callable[[], str]  # a connection string for libpq, or a function that raises only DsnError
+type Dsn = str | Callable[[], str]  # a connection string for libpq, or a function that raises only DsnError
 
 TIMEOUT_SECONDS: Final = 30.0
 

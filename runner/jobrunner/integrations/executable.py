@@ -164,7 +164,7 @@ def _signal(group: int, number: int) -> bool:
     """Signal a process group. False if no process in it can be reached."""
     try:
         signal_group(group, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 
@@ -204,7 +204,7 @@ def _result(stdout: Tail, ctx: Context) -> object:
         return DroppedResult.because(reason) if may_be_json else None
     try:
         return json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

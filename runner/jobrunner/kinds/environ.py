@@ -8,19 +8,17 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from jobrunner.errors import Snooze, UsageError
 from jobrunner.util.durations import parse_duration
-
-T = TypeVar("T")
 
 SNOOZE_SECONDS: Final = 60.0
 TRUE: Final = ("true", "yes", "on", "1")
 FALSE: Final = ("false", "no", "off", "0")
 
 
-def read_settings(read: Callable[[Mapping[str, str]], T]) -> T:
+def read_settings[T](read: Callable[[Mapping[str, str]], T]) -> T:
     """Read the settings of a handler; a runner without them gives the job back, for a runner that has them."""
     try:
         return read(os.environ)

@@ -43,7 +43,7 @@ class Recovery:
                     released += self._session.run(release_job(*key, retry_after_seconds=None, reason=outcome.text))
                     continue
                 failed = self._session.run(fail_job(*key, error=outcome.text))
-            except (LeaseLost, psycopg.errors.LockNotAvailable):
+            except LeaseLost, psycopg.errors.LockNotAvailable:
                 continue
             for status, retry_in_seconds in failed:
                 self._report_failure(job.job_id, status, retry_in_seconds)

@@ -6,14 +6,12 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from inspect import isawaitable, iscoroutinefunction
-from typing import Any, TypeVar
+from typing import Any
 
 from jobrunner.execution.coroutines import running_loop
 from jobrunner.job import Handler
 from jobrunner.lifespan import Hook, hooks_of, lifespans_of
 from jobrunner.shared_loop import keeps_running
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -63,7 +61,7 @@ def call_within(handler: Handler, call: Callable[[], Any], transaction: object) 
     return later(lambda: result) if isawaitable(result) else result
 
 
-def beside_resources(handlers: Iterable[Handler], running: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+def beside_resources[T](handlers: Iterable[Handler], running: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
     """Move an async handler to the loop of its open hooks, because a client or pool needs that."""
     loop = loop_of_resources(handlers)
     if loop is None:

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from queue import Empty, SimpleQueue
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def get_within(queue: SimpleQueue[T], seconds: float | None) -> T:
+def get_within[T](queue: SimpleQueue[T], seconds: float | None) -> T:
     """Like `queue.get(timeout=seconds)`, for the only thread that reads the queue.
 
     In Python 3.11, the first wait after an item was taken wakes up once for nothing. If its timeout has passed by then,

@@ -52,7 +52,7 @@ def in_zone(at: datetime, zone: str) -> str:
     """Format a time in a time zone, or in UTC if the zone is known only to PostgreSQL."""
     try:
         return f"{at.astimezone(ZoneInfo(zone)):%a %Y-%m-%d %H:%M %Z}"
-    except (KeyError, ValueError, OSError, OverflowError):
+    except KeyError, ValueError, OSError, OverflowError:
         return timestamp(at)
 
 

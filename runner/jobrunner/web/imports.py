@@ -21,5 +21,5 @@ def of_job(login: Login, job: Any) -> Any:
     try:
         import_id = UUID(str(json.loads(job.payload)["import_id"]))
         return next(iter(login.ask(show_import(import_id, job.tenant_id))), None)
-    except (ValueError, KeyError, TypeError, RecursionError, DatabaseError):
+    except ValueError, KeyError, TypeError, RecursionError, DatabaseError:
         return None

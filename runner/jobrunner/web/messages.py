@@ -23,7 +23,7 @@ def read(visit: Visit, user: str) -> str | None:
     """Return the message that waits for this person."""
     try:
         return zlib.decompress(urlsafe_b64decode(visit.cookie(_name(visit, user)) + "==")).decode()
-    except (ValueError, zlib.error):
+    except ValueError, zlib.error:
         return None
 
 

@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TypeVar
 
 from jobrunner.db.connect import Target, detect
 from jobrunner.db.dsn_function import Dsn
@@ -21,8 +20,6 @@ from jobrunner.logs import event
 from jobrunner.settings import MAX_CONCURRENCY
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.runner import Runner
-
-T = TypeVar("T")
 
 
 @asynccontextmanager
@@ -78,7 +75,7 @@ def _run(runner: Runner) -> None:
         raise
 
 
-def _in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
+def _in_thread[T](function: Callable[[], T]) -> asyncio.Future[T]:
     """Call a function in a daemon thread, which neither occupies the loop's executor nor delays the process's exit."""
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()

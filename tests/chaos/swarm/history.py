@@ -8,14 +8,12 @@ from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from itertools import pairwise
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from chaos.swarm.app import LOG_FILE
 from chaos.swarm.driver import Driver
 from chaos.swarm.features import SHARED_LIMIT
 from chaos.swarm.plan import Json
-
-T = TypeVar("T")
 
 LAG_SECONDS: Final = 0.3  # from a commit's timestamp until every session sees it, on a busy machine
 VERSIONS: Final = """
@@ -233,7 +231,7 @@ class History:
         return [kind, SHARED_LIMIT] if self.values(kind, "shared_limit", since, until) == {SHARED_LIMIT} else [kind]
 
 
-def grouped(items: Iterable[T], key: Callable[[T], Any]) -> defaultdict[Any, list[T]]:
+def grouped[T](items: Iterable[T], key: Callable[[T], Any]) -> defaultdict[Any, list[T]]:
     groups = defaultdict(list)
     for item in items:
         groups[key(item)].append(item)

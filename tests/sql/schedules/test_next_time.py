@@ -39,7 +39,7 @@ def expected(text: str, after: datetime) -> datetime | None:
     """What cronsim says, None when that is never or too far away."""
     try:
         found = next(CronSim(text, after))
-    except (CronSimError, StopIteration):
+    except CronSimError, StopIteration:
         return None
     return found if found - after < HORIZON else None
 

@@ -96,7 +96,7 @@ class Life:
         for _ in range(WARM_UP_ROUNDS):
             self._round()
         rounds = [self._round() for _ in range(ROUNDS)]
-        return {step: Cost(*map(min, *(each[step] for each in rounds))) for step in rounds[0]}
+        return {step: Cost(*map(min, *(each[step] for each in rounds), strict=False)) for step in rounds[0]}
 
     def _round(self) -> dict[str, Cost]:
         runner, done = self._runner, self._runner.totals.done

@@ -20,7 +20,7 @@ def read_caps(values: list[str] | None) -> dict[str, Cap]:
         rate, _, suffix = limit.partition("/")
         try:
             cap = _cap(float(rate), suffix)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             raise UsageError(
                 f"--cap {name!r} is not valid: use kind=10, kind=10/m, or kind=10/20 for a burst of 20"
             ) from None

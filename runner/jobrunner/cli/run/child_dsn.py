@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass, field
 from importlib import import_module
-from typing import Final, TypeAlias
+from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict
 
@@ -27,7 +27,7 @@ class DjangosDsn:
     text: str = field(repr=False)
 
 
-SentDsn: TypeAlias = str | FunctionName | DjangosDsn
+type SentDsn = str | FunctionName | DjangosDsn
 
 
 def for_child(dsn: Dsn) -> SentDsn:

@@ -99,7 +99,7 @@ def _starters(handlers: Mapping[str, Handler]) -> list[Callable[[RunnerConfig], 
     return list(dict.fromkeys(filter(None, (traits_of(each).owns_process for each in handlers.values()))))
 
 
-def _settle(future: Future[T], call: Callable[[], T]) -> None:
+def _settle[T](future: Future[T], call: Callable[[], T]) -> None:
     try:
         future.set_result(call())
     except BaseException as error:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, LiteralString, TypeAlias
+from typing import Any, Final, LiteralString
 
 import psycopg
 
-Connection: TypeAlias = psycopg.Connection[Any]
+type Connection = psycopg.Connection[Any]
 
 # The test of sql/setup/check_database.sql, in a form that needs no privilege on the schema.
 HAS_KINDS: Final = """(

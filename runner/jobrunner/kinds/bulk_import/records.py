@@ -124,7 +124,7 @@ def _line_items(lines: Iterator[str]) -> Records:
         try:
             record = JSON.decode(text)
             check_depth(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             record = None
         if not isinstance(record, dict):
             raise ImportFileError(f"line {line} is not a JSON object: write one complete object per line")
@@ -152,7 +152,7 @@ def _array_items(text: str) -> Records:
         try:
             record, end = JSON.raw_decode(text, start)
             check_depth(text[start:end])
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             record, end = None, start
         after = AFTER_ITEM.match(text, end)
         if not isinstance(record, dict) or after is None:

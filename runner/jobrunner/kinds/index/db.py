@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg.rows import args_row, scalar_row
 
 from jobrunner.job import Job
 
-Connection: TypeAlias = psycopg.Connection[Any]
+type Connection = psycopg.Connection[Any]
 
 CANCEL_SECONDS: Final = 5.0
 

@@ -39,7 +39,7 @@ class Endpoints(AsyncExitStack):
                 while await reader.readuntil(b"{}"):
                     await (barrier.wait() if barrier else asyncio.sleep(0))
                     writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
-            except (asyncio.IncompleteReadError, ConnectionError):
+            except asyncio.IncompleteReadError, ConnectionError:
                 self.closed.put_nowait(url)
 
         server = await self.enter_async_context(await asyncio.start_server(serve, "127.0.0.1", 0))
