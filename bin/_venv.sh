@@ -10,13 +10,13 @@ die() {
 
 find_python() {
   local candidate
-  for candidate in ${PYTHON:-python3 python3.14 python3.13 python3.12 python3.11}; do
-    if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+  for candidate in ${PYTHON:-python3 python3.15}; do
+    if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; then
       command -v "$candidate"
       return
     fi
   done
-  die "Python 3.11 or newer is needed (found: $(python3 --version 2>&1 || true)): install it, or set PYTHON=/path/to/python"
+  die "Python 3.15 or newer is needed (found: $(python3 --version 2>&1 || true)): install it, or set PYTHON=/path/to/python"
 }
 
 # One line per installed extra; the first line says for what they were installed.
@@ -39,7 +39,8 @@ install_venv() {
     die "$python has no venv module: install it (Debian: apt-get install python3-venv)"
   if [ -f "$stamp" ] && [ "$(head -n 1 "$stamp")" = "$(venv_mark)" ]; then
     extras="$(tail -n +2 "$stamp" | tr '\n' ',')$extras"
-  elif [ ! -x "$py" ] || [ "$(cut -d' ' -f1 "$stamp" 2>/dev/null | head -n 1)" != "$root" ]; then
+  elif ! "$py" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null ||
+    [ "$(cut -d' ' -f1 "$stamp" 2>/dev/null | head -n 1)" != "$root" ]; then
     "$python" -m venv --clear "$root/.venv" || die "cannot make $root/.venv"
   fi
   rm -f "$stamp"

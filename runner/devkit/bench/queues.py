@@ -105,7 +105,7 @@ PEERS: Final = (
         table="pgboss.job_common",
         single="",  # its own statement, which the driver prints
         driver="pgboss.cjs",
-        variable="BENCH_NODE22",
+        variable="BENCH_NODE",
         workloads=(*BASIC, "async", "result", "distinct-lock-keys", *TRANSACTIONAL, "write-separately"),
     ),
     Queue(

@@ -1,7 +1,4 @@
-"""Limits the nesting of JSON from outside, so that every version of Python refuses the same input.
-
-Python 3.11 stops parsing at about 1,000 levels. Newer versions go on, beyond what PostgreSQL can store or a page show.
-"""
+"""Limits the nesting of JSON from outside. Python parses more levels than PostgreSQL can store or a page show."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ STEPS: Final = {"[": 1, "{": 1, "]": -1, "}": -1}
 
 
 def check_depth(text: str) -> None:
-    """Raise RecursionError, as the parser of Python 3.11 does, if valid JSON text is nested too deeply."""
+    """Raise RecursionError if valid JSON text is nested too deeply."""
     if text.count("[") + text.count("{") <= MAX_DEPTH:
         return
     outside_strings = STRING.sub("", text)

@@ -52,7 +52,7 @@ def python_calls(action: Callable[[], object]) -> int:
     def count(frame: FrameType, event: str, _: object) -> None:
         nonlocal calls
         code = frame.f_code
-        is_function = not (code.co_flags & CO_GENERATOR or code.co_name.endswith("comp>"))  # Python 3.12 inlines these
+        is_function = not code.co_flags & CO_GENERATOR
         calls += event == "call" and is_function and code.co_filename.startswith(PACKAGE)
 
     before = sys.getprofile()

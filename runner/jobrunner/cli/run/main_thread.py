@@ -22,7 +22,6 @@ from jobrunner.cli.run.signals import exit_process
 from jobrunner.job import Context, Handler, Job, traits_of
 from jobrunner.logs import event
 from jobrunner.platforms import SIGNAL_CHECK_SECONDS
-from jobrunner.util.queues import get_within
 from jobrunner.worker.config import RunnerConfig
 
 T = TypeVar("T")
@@ -79,7 +78,7 @@ class MainThread:
     def _next_call(self) -> Callable[[], None] | None:
         while True:
             with suppress(Empty):
-                return get_within(self._calls, SIGNAL_CHECK_SECONDS)
+                return self._calls.get(timeout=SIGNAL_CHECK_SECONDS)
 
     def _redirect(self, handler: Handler) -> Handler:
         if not (self._is_lent and traits_of(handler).owns_process):

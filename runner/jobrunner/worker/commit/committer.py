@@ -20,7 +20,6 @@ from jobrunner.db.connect_failures import is_login_refused
 from jobrunner.db.libpq import CancelIgnored
 from jobrunner.db.queries.worker import extend_jobs
 from jobrunner.db.reconnect import is_transient
-from jobrunner.util.queues import get_within
 from jobrunner.worker.commit.completer import GATHER_SECONDS, GATHERED_ENOUGH, SLOW, Completer
 from jobrunner.worker.commit.lone_commits import IDLE_SECONDS, QUICK_TIMEOUT_SECONDS, LoneCommits, Uncommitted
 from jobrunner.worker.commit.switch_interval import needs_short_interval, short_interval
@@ -146,7 +145,7 @@ class Committer(Service):
 
     def _wait(self) -> Uncommitted | None:
         try:
-            first = get_within(self._inbox, IDLE_SECONDS if self.session.current else None)
+            first = self._inbox.get(timeout=IDLE_SECONDS if self.session.current else None)
         except Empty:
             self._allowance = 0
             self.session.close()
