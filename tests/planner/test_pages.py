@@ -10,6 +10,7 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from factories.jobs import claim_one, enqueue, make_kind
+from installed import bind_to_tenant
 from planner.life import KIND, TENANTS, TWIN
 from planner.loads import fill, isolate_tenants
 from planner.plans import Connection, Open, buffers
@@ -88,6 +89,29 @@ def test_page_of_a_tenant_costs_no_more_beside_a_long_history(make_database, iso
         job_filter = Jsonb({"tenant_id": large} | wanted)
         assert conn.execute(page, [job_filter]).rowcount == 5
         assert buffers(conn, page, job_filter) <= 300, wanted
+
+
+@pytest.mark.parametrize("status", [None, "pending", "done", "dlq"])
+def test_list_of_a_bound_login_does_not_read_the_jobs_of_other_tenants(make_database, status):
+    connect = make_database()
+    conn = connect()
+    jobs = """insert into mdm.aa_job (tenant_id, job_kind, priority, max_attempts, status, completed_at)
+              select %(tenant)s, %(kind)s, 100, 1, %(status)s::mdm.job_status,
+                case when %(status)s <> 'pending' then clock_timestamp() end
+              from generate_series(1, %(count)s)"""
+    small, large = TENANTS[1:3]
+    for tenant, count in ((large, 10_000), (small, 20), (large, 10_000)):
+        conn.execute(jobs, {"tenant": tenant, "kind": KIND, "status": status or "done", "count": count})
+    conn.execute("analyze mdm.aa_job")
+    bind_to_tenant(conn, "test_mdm_monitor", small)
+    monitor = connect(user="test_mdm_monitor")
+    job_filter = {"status": status} if status else {}
+    expected = conn.execute(LIST, (Jsonb(job_filter | {"tenant_id": small}), None)).fetchall()
+    assert len(expected) == 20
+    assert monitor.execute(LIST, (Jsonb(job_filter), None)).fetchall() == expected
+    named = buffers(monitor, LIST, Jsonb(job_filter | {"tenant_id": small}), None)
+    unnamed = buffers(monitor, LIST, Jsonb(job_filter), None)
+    assert unnamed <= 1.2 * named
 
 
 def test_overview_stops_counting_at_its_limit(desk: Connection) -> None:
