@@ -9,24 +9,24 @@ set search_path = pg_catalog, pg_temp
 as $$
   select mdm.require_isolation();
   select mdm.require_visible_rows('{aa_tenant}');
-  with named (job_kind, tenant_max_running) as (
-    select k.job_kind, k.tenant_max_running from mdm.aa_job_kind k
+  with named (job_kind, tenant_max_running, burst_per_tenant) as (
+    select k.job_kind, k.tenant_max_running, k.burst_per_tenant from mdm.aa_job_kind k
     union all
-    select s.name, s.tenant_max_running from mdm.aa_job_shared_limit s)
+    select s.name, s.tenant_max_running, s.burst_per_tenant from mdm.aa_job_shared_limit s)
   select t.id, t.name::text, l.job_kind, max(l.max_running), max(l.rps), max(l.burst)
   from (
     select m.key::uuid as tenant_id, k.job_kind, m.value::int as max_running, null::float8 as rps, null::int as burst
     from named k
     cross join lateral jsonb_each_text(k.tenant_max_running) m
     union all
-    select o.id, r.key, null, round((r.value ->> 'rps')::numeric, 9)::float8, (r.value ->> 'burst')::numeric::int
+    select o.id, r.key, null, round((r.value ->> 'rps')::numeric, 9)::float8, mdm._own_burst(r.value, k.burst_per_tenant)
     from mdm.aa_tenant o
     cross join lateral jsonb_each(
       case when jsonb_typeof(o.metadata -> 'rate_limit') = 'object' then o.metadata -> 'rate_limit' else '{}' end) r
+    join named k on k.job_kind = r.key
     where mdm._rate_problem(r.value) is null) l
   join mdm.aa_tenant t on t.id = l.tenant_id
   where coalesce(t.id = any ((select mdm.bound_tenants())::uuid[]), true)
-    and l.job_kind in (select k.job_kind from named k)
   group by t.id, t.name, l.job_kind
   order by t.name, t.id, l.job_kind;
 $$;

@@ -32,6 +32,8 @@ def test_rate_limits_of_tenants_that_have_some(conn: Connection) -> None:
         ({"rps": 0.001, "burst": 1}, 0.001, 1),
         ({"rps": 1e6, "burst": 1000000}, 1e6, 1000000),
         ({"rps": 1, "burst": 5, "comment": "x"}, 1, 5),
+        ({"rps": 1}, 1, 20),
+        ({"rps": 1, "burst": None}, 1, 20),
     ],
     ids=repr,
 )
@@ -58,7 +60,7 @@ def test_rate_that_underflows_a_double_is_zero(conn: Connection) -> None:
         ({"burst": 1}, "rps is not a number"),
         ({}, "rps is not a number"),
         ({"rps": [], "burst": 1}, "rps is not a number"),
-        ({"rps": 1}, "burst is not a number"),
+        ({"rps": 0}, "burst is not a number"),
         ({"rps": 1, "burst": "many"}, "burst is not a number"),
         ({"rps": 1, "burst": True}, "burst is not a number"),
         ({"rps": 1, "burst": 0}, "burst is not within 1 .. 1000000"),
