@@ -31,7 +31,7 @@ begin
     from (
       values (1, 'recover', null), (1, 'wake', null), (1, 'expire', null), (2, 'waits', null), (2, 'minutes', null),
         (3, 'purge', null), (3, 'buckets', null), (3, 'values', null), (3, 'signals', null), (3, 'scans', null),
-        (5, 'invariants', null), (6, 'schedules', null),
+        (3, 'server', null), (5, 'invariants', null), (6, 'schedules', null),
         (8, 'cool-downs', null)  -- last, because it locks kinds
       union all
       select c_tables, r.table_name, null
@@ -50,6 +50,9 @@ begin
         v_more := v_more or (v_count >= c_cleanup_batch) is true;
       elsif v_part.place = c_tables then
         v_count := mdm._purge_table(v_part.name, c_log_rows_per_job * v_limit);
+      elsif v_part.name = 'server' then
+        perform mdm._record_server();
+        v_count := 0;
       elsif v_part.name = 'minutes' then
         v_minutes_left := mdm._record_statistics();
         v_count := case when v_minutes_left > 0 then v_limit end;

@@ -13,11 +13,11 @@ as $$
 declare
   v_schedule mdm.aa_job_schedule := mdm._lock_schedule(p_name, p_tenant_id);
 begin
-  if v_schedule.paused then
+  if v_schedule.paused and not v_schedule.paused_in_copy then
     return;
   end if;
   update mdm.aa_job_schedule s
-  set (paused, due_at, problem) = (true, 'infinity', null)
+  set (paused, paused_in_copy, due_at, problem) = (true, false, 'infinity', null)
   where s.id = v_schedule.id;
   perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,
     '{"paused": true}');

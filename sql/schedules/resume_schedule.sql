@@ -18,7 +18,8 @@ begin
     return;
   end if;
   update mdm.aa_job_schedule s
-  set (paused, next_at, due_at, planned_at, former_timings) = (false, v_next_at, v_next_at, clock_timestamp(), '[]')
+  set (paused, next_at, due_at, planned_at, former_timings) = (false, v_next_at, v_next_at, clock_timestamp(), '[]'),
+    paused_in_copy = false
   where s.id = v_schedule.id;
   perform mdm._notify_schedules();
   perform mdm.write_audit('job_schedule_changed', p_actor_principal_id, p_tenant_id, 'job_schedule', p_name,

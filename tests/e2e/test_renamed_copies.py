@@ -16,7 +16,7 @@ from servers.cluster import database
 from stages import port_of
 
 NOOP = {"noop": lambda job, ctx: None}
-SECTION = "docs/operate/copies.md#a-copy-under-another-name"
+SECTION = "docs/operate/copies.md#take-over-or-clear-the-jobs"
 
 
 def as_worker(dsn):
@@ -97,15 +97,6 @@ def test_cleared_dump_tries_no_delivery_to_productions_endpoint(pg_server, produ
     assert value(conn, "select array_agg(status::text) from mdm.aa_job where job_kind = 'outbox_dispatch'") == ["done"]
     assert value(conn, "select count(*) from mdm.aa_webhook_delivery") == 0
     assert value(conn, "select paused from mdm.v_job_schedule")
-
-
-def test_restore_under_the_same_name_needs_no_decision(pg_server, production, fresh_dsn, own_server, connect):
-    job_id = enqueue(production, "noop")
-    name = production.info.dbname
-    connect(dsn=own_server.dsn()).execute(f"create database {name}")
-    copy_database(pg_server.server, fresh_dsn, own_server.dsn(name), "-O -x")
-    drain(own_server.dsn(name), NOOP)
-    assert status(connect(dsn=own_server.dsn(name)), job_id) == "done"
 
 
 @pytest.mark.parametrize("use", ["run_due", "a runner, and then clear"])

@@ -10,11 +10,24 @@ from docpages import blocks
 from factories import waits
 from factories.dashboard import bind
 from factories.floors import floors, hidden_jobs, old_snapshot, survey
-from factories.jobs import claim, claim_one, enqueue, finish, ids, make_kind, make_tenant, rows, value, violations
+from factories.jobs import (
+    call,
+    claim,
+    claim_one,
+    enqueue,
+    finish,
+    ids,
+    make_kind,
+    make_tenant,
+    refused,
+    rows,
+    value,
+    violations,
+)
 from factories.limits import parked
 from jobrunner import schema
 from runnerkit import eventually
-from servers.cluster import OPTIONS, ROOT, crash, running_server
+from servers.cluster import OPTIONS, ROOT, crash, running_server, unrelated_server
 
 pytestmark = pytest.mark.slow
 
@@ -70,11 +83,11 @@ def client(server, program, *arguments, given=None):
 
 @contextmanager
 def with_schema_of(old):
-    with running_server(migrated=True, **SETTINGS) as new:  # which has the roles
-        client(new, "psql", "-c", "create database copy", new.dsn())
+    with unrelated_server(**SETTINGS) as new:
+        client(new, "psql", new.dsn(), given=client(old, "pg_dumpall", "--roles-only", "-d", old.dsn()))
         dump = client(old, "pg_dump", "--schema-only", old.dsn())
-        client(new, "psql", "-qv", "ON_ERROR_STOP=1", new.dsn("copy"), given=dump)
-        yield new.dsn("copy")
+        client(new, "psql", "-qv", "ON_ERROR_STOP=1", new.dsn(), given=dump)
+        yield new.dsn()
 
 
 def contents(conn):
@@ -84,12 +97,14 @@ def contents(conn):
 
 
 def test_subscriber_takes_over_after_the_steps_of_the_manual(connect):
-    publish, subscribe, caught_up, unsubscribe, advance = (
+    publish, subscribe, caught_up, unsubscribe, advance, take_over = (
         block.text for block in blocks(ROOT / "docs/operate/logical-replication.md")
     )
     with running_server(migrated=True, **SETTINGS) as server:
         old = connect(dsn=server.dsn())
         old.execute(publish)
+        for kinds in ([KIND], []):
+            call(old, "announce_runner", runner_id="old", kinds=kinds)
         with old_snapshot(connect(dsn=server.dsn())):  # the initial copy has floors and notes too
             enqueue(old, make_kind(old, "early"))
             survey(old, every_line=True)
@@ -106,6 +121,9 @@ def test_subscriber_takes_over_after_the_steps_of_the_manual(connect):
             assert contents(new) == contents(old)
             new.execute(unsubscribe)
             new.execute(advance)
+            with refused("MJ008", match="was loaded from another server"):
+                claim(new, KIND)
+            new.execute(take_over)
             schema.migrate(dsn)
             queue.assert_carries_on(connect(dsn=dsn))
 

@@ -6,7 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 
+from copies import dump_text
 from factories.jobs import enqueue, make_tenant, value
 from hostplatform.manual import statements_of
 from jobrunner import schema
@@ -158,3 +160,23 @@ def test_upgrade_under_traffic_fails_no_enqueue(empty_dsn, connect):
             for writer in writers:
                 writer.result()
     assert value(apps[0], "select count(*) from mdm.get_job(%s)", their_job) == 0
+
+
+@pytest.mark.parametrize(
+    ("view", "columns"),
+    [
+        ("aa_principal_tenant", "principal_id uuid, tenant_id uuid"),
+        ("aa_principal", "id uuid primary key, name text unique, kind text, role_name name unique"),
+    ],
+)
+def test_platform_with_a_view_of_principals_is_advised_a_dump_that_works(own_server, connect, view, columns):
+    conn = connect(dsn=own_server.dsn())
+    conn.execute(f"{BY_SETTING}; create table mdm.theirs ({columns}); create view mdm.{view} as table mdm.theirs")
+    with pytest.raises(SchemaError, match="pg_dump needs a login with BYPASSRLS") as refusal:
+        schema.migrate(own_server.dsn(), engine_only=True)
+    assert "--enable-row-security" not in str(refusal.value)
+    conn.execute(SETTING)
+    schema.migrate(own_server.dsn(), engine_only=True)
+    enqueue(conn, "cleanup_jobs", payload={"marker": "in the backup"})
+    conn.execute("create role backup login bypassrls in role pg_read_all_data")
+    assert b"in the backup" in dump_text(own_server, make_conninfo(own_server.dsn(), user="backup"))

@@ -41,9 +41,19 @@ begin
   if v_policy is not null then
     v_problem := format('the policy %s keeps tenants apart, but our functions do not know a session''s tenant. '
       'Name the setting that holds its ID in mdm.tenant_setting(), or return NULL if each tenant has a bound login, or '
-      'if the application may see all tenants. With a setting, each enqueue must be for the session''s tenant, and the '
-      'installer''s pg_dump needs --enable-row-security: see docs/built-in-jobs/platform-tables.md#keep-tenants-apart.',
-      v_policy);
+      'if the application may see all tenants. With a setting, each enqueue must be for the session''s tenant, and '
+      '%s: see docs/built-in-jobs/platform-tables.md#keep-tenants-apart.',
+      v_policy,
+      -- Our policies read these two relations, and pg_dump refuses to open a view.
+      case when exists (
+        select
+        from pg_catalog.pg_class c
+        where c.relnamespace = to_regnamespace('mdm')
+          and c.relname in ('aa_principal', 'aa_principal_tenant')
+          and c.relkind = 'v')
+        then 'pg_dump needs a login with BYPASSRLS'
+        else 'the installer''s pg_dump needs --enable-row-security'
+      end);
     v_cure := case when cardinality(v_settings) = 1
       then format(c_create, quote_literal(v_settings[1]))
       else '-- ' || format(c_create, '''<the setting>''') end;

@@ -1,4 +1,4 @@
-"""A copy under another name claims nothing until take_over_jobs or clear_jobs. Real copies are in e2e."""
+"""A copy claims nothing until take_over_jobs or clear_jobs. Real copies are in e2e."""
 
 import psycopg
 import pytest
@@ -55,6 +55,27 @@ def test_copy_refuses_claims_until_the_takeover(conn, connect, kind):
     assert value(conn, "select mdm.take_over_jobs()") is False
     assert ids(claim(worker, kind)) == [job_id]
     assert value(conn, NAMES) == [conn.info.dbname]  # so a copy of this database is noticed at once
+
+
+def test_takeover_is_audited_only_if_it_decides(conn, kind):
+    become_copy(conn)
+    for _ in range(2):
+        conn.execute("select mdm.take_over_jobs()")
+    entries = rows(conn, "select action::text, object_id, payload from mdm.aa_audit_log where object_type = 'database'")
+    assert entries == [
+        {"action": "job_kind_changed", "object_id": conn.info.dbname, "payload": {"taken_over_from": "production"}}
+    ]
+
+
+def test_runners_do_not_wait_for_each_other_to_record_a_new_server(conn, connect, kind):
+    announce(conn, "before the upgrade")
+    conn.execute("update mdm.aa_job_served_name set system_id = 1")
+    first, second = connect(autocommit=False), connect()
+    second.execute("set lock_timeout = '1ms'")
+    announce(first)
+    announce(second, "w2")
+    first.commit()
+    assert value(conn, "select system_id = system_identifier from mdm.aa_job_served_name, pg_control_system()")
 
 
 def test_copy_runs_no_sql_jobs(conn):
@@ -131,6 +152,6 @@ def test_login_that_may_call_the_takeover_still_needs_the_table(conn):
     """In a copy without privileges, everybody may call every function."""
     become_copy(conn)
     with conn.transaction(force_rollback=True):
-        conn.execute("grant execute on function mdm.take_over_jobs to public; set local role mdm_admin")
+        conn.execute("grant execute on all functions in schema mdm to public; set local role mdm_admin")
         with pytest.raises(psycopg.errors.InsufficientPrivilege, match="for table"):
             conn.execute("select mdm.take_over_jobs()")

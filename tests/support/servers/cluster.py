@@ -150,6 +150,13 @@ def server_with_pg_cron(settings: Mapping[str, str] | None = None) -> Iterator[S
 
 
 @contextmanager
+def unrelated_server(**options: str) -> Iterator[Server]:
+    """A server with a system identifier of its own. Those of `running_server` share theirs, as snapshots do."""
+    with _server(None, {**OPTIONS, **options}) as server:
+        yield server
+
+
+@contextmanager
 def debian_server() -> Iterator[Server]:
     """A new server of Debian's, which supports TLS, unlike the embedded one. Without it, any server."""
     with _server(None, OPTIONS, debian_bin()) as server:
