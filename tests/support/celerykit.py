@@ -1,9 +1,11 @@
-"""A Celery application for one test, with a runner in the test's process."""
+"""A Celery application for one test, with a runner in the test's process, and one for the `jobrunner` command."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 from celery import Celery
@@ -15,7 +17,9 @@ from jobrunner.deploy.registration import register
 from jobrunner.errors import DamagedError
 from jobrunner.selection import choose
 from jobrunner.worker.config import Mode
-from runnerkit import drain
+from runnerkit import Command, drain, jobrunner, run
+
+HANDLERS = ("--handlers", "handlers.prefork", "--queues", "celery,default")
 
 
 class Shop:
@@ -53,6 +57,35 @@ class Shop:
             with suppress(DamagedError):  # the command would restart
                 drain(self.login_dsn, handlers, **{"mode": Mode.DRAIN_ALL if wait else Mode.DRAIN, **options})
                 return
+
+
+class Site:
+    """Runs each part with its documented role."""
+
+    def __init__(self, dsn: str, log: Path) -> None:
+        self.dsn, self.log = dsn, log
+        log.touch()
+        assert run(self.login("admin"), "kinds", "--register", *HANDLERS[:2])[0] == 0
+
+    def login(self, role: str) -> str:
+        return make_conninfo(self.dsn, user=f"test_mdm_{role}")
+
+    def send(self, code: str) -> None:
+        code = f"from handlers.prefork import *; {code}"
+        with jobrunner(self.login("producer"), "-c", code, program=sys.executable) as producer:
+            assert producer.end() == 0
+
+    def runner(self, *options: str, **environ: str) -> AbstractContextManager[Command]:
+        return jobrunner(self.login("worker"), *HANDLERS, *options, PREFORK_LOG=str(self.log), **environ)
+
+    def drain(self, *options: str, **environ: str) -> str:
+        with self.runner("--drain-all", *options, **environ) as runner:
+            assert runner.end(120) == 0
+            return runner.log
+
+    @property
+    def lines(self) -> list[str]:
+        return self.log.read_text().splitlines()
 
 
 @contextmanager

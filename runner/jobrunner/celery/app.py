@@ -250,6 +250,7 @@ class CeleryJobs(Jobs):
         self._executor.is_alone = config.concurrency == 1
         self._executor.may_exit = config.supervised and config.concurrency == 1
         self._executor.is_supervised = config.supervised
+        self._executor.waits_to_restart = not config.supervised and config.concurrency > 1
         self._process.take_over(config)
 
     def _prepare_beat(self) -> None:

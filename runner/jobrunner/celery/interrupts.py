@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import faulthandler
+import functools
 import logging
 import signal
 import threading
@@ -57,6 +58,7 @@ class Watch:
         is_cancelled: Callable[[], bool],
         find_signal: Callable[[], int | None],
         note_state: Callable[[bool], None],
+        note_delay: Callable[[], None],
     ) -> None:
         self.reason: Reason | None = None
         self.signal: int | None = None  # of its revocation. Without a reason, the task may handle it.
@@ -68,6 +70,7 @@ class Watch:
         self._is_cancelled = is_cancelled
         self._find_signal = find_signal
         self._note_state = note_state
+        self._note_delay = functools.cache(note_delay)  # once
         self._thread_id = threading.get_ident()
         self._uses_signal = _handles_signal and threading.current_thread() is threading.main_thread()
         self._handlers = {each: signal.getsignal(each) for each in RUNNERS_SIGNALS} if self._uses_signal else {}
@@ -139,6 +142,7 @@ class Watch:
             with self._lock:
                 self._repeats_at = now + REPEAT_SECONDS
                 self._interrupt(Stop)
+            self._note_delay()
         elif self._is_cancelled():
             self._stop(Reason.CANCELLED)
         elif now >= self._hard_at:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import asdict
@@ -31,7 +32,7 @@ from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import clean, without_retry
 from jobrunner.integrations.library_logs import hiding, watch_loggers
 from jobrunner.job import Context, Job
-from jobrunner.logs import secrets_of
+from jobrunner.logs import event, secrets_of
 from jobrunner.middleware import as_permanent
 
 MAX_CRASHES: Final = 3  # of a task with acks_late, after the first
@@ -39,6 +40,7 @@ MAX_CRASHES: Final = 3  # of a task with acks_late, after the first
 SPARE_ATTEMPTS: Final = 10
 MAX_RETRY_SECONDS: Final = 24 * 3600  # the default max_delay
 MAX_RETRY_BYTES: Final = 2**20
+WAIT_REMEDY: Final = "see docs/reference/celery.md#processes-crashes-and-time-limits"
 
 
 class Executor:
@@ -48,6 +50,7 @@ class Executor:
         self.is_alone = False  # whether a task has the process to itself
         self.may_exit = False  # whether a task that does not stop may take the process with it
         self.is_supervised = False
+        self.waits_to_restart = False  # after an interruption, for the tasks of the other threads
         self.app = app
         self.database = database
         self.publisher = publisher
@@ -145,6 +148,7 @@ class _Attempt:
             is_cancelled=lambda: self._run.ctx.cancelled,
             find_signal=self._find_signal,
             note_state=self._note_state,
+            note_delay=self._note_delay,
         )
         ending = None
         try:
@@ -171,6 +175,9 @@ class _Attempt:
     def _retire_process(self) -> None:
         if isinstance(self._run.ctx, Attempt):
             self._run.ctx.retire_process()
+            if self._executor.waits_to_restart:
+                effect = "a task was interrupted, so no job starts until the running ones have ended"
+                event(logging.WARNING, "runner_waiting", job_id=self._job.id, reason=effect, remedy=WAIT_REMEDY)
 
     def _after_stop(self, watch: Watch) -> Ending:
         delivery = self._delivery
@@ -371,6 +378,10 @@ class _Attempt:
         with running(self._run):
             revocation = find_revocation(self._database, self._run)
         return revocation.signal if revocation else None
+
+    def _note_delay(self) -> None:
+        effect = "a task has not stopped when it was told to, and keeps its thread until it does"
+        event(logging.WARNING, "runner_waiting", job_id=self._job.id, reason=effect, remedy=WAIT_REMEDY)
 
     def _note_state(self, has_overrun: bool) -> None:
         """A task with acks_late has no record so far. It gets one now, so that `inspect` knows that it has started."""

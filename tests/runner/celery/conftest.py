@@ -2,13 +2,18 @@
 
 import pytest
 
-from celerykit import shop_of
+from celerykit import Site, shop_of
 
 
 @pytest.fixture
 def shop(dsn):
     with shop_of(dsn) as found:
         yield found
+
+
+@pytest.fixture
+def site(dsn, tmp_path):
+    return Site(dsn, tmp_path / "log")
 
 
 @pytest.fixture

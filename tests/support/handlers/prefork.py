@@ -3,10 +3,12 @@
 import atexit
 import cProfile
 import ctypes
+import fcntl
 import logging
 import os
 import signal
 import socket
+import sys
 import threading
 from contextlib import suppress
 from functools import cache, partial
@@ -35,6 +37,12 @@ if os.environ.get("PREFORK_SIGNALS"):
 if os.environ.get("PREFORK_INDEX"):
     signals.celeryd_init.connect(lambda options, **_: write(f"queues {options['queues']}"), weak=False)
     signals.worker_process_init.connect(lambda **_: write(f"index {current_process().index}"), weak=False)
+if path := os.environ.get("PREFORK_PORT"):
+    port = socket.create_server(path, family=socket.AF_UNIX)
+    atexit.register(os.unlink, path)
+if os.environ.get("PREFORK_READY"):
+    for name in ("worker_ready", "worker_shutdown"):
+        getattr(signals, name).connect(lambda name=name, **_: write(f"{name} {os.getpid()}"), weak=False)
 if path := os.environ.get("PREFORK_ROOT_LOG"):
     logging.basicConfig(handlers=[logging.StreamHandler(), logging.FileHandler(path)])
 
@@ -128,6 +136,25 @@ def linger(self, then):
         app.control.revoke(self.request.id, terminate=True)
     with suppress(BaseException if then == "swallow" else ()):
         sleep(600)
+
+
+@task(name="lock")
+def lock(path, seconds):
+    """Lock a file as a C library does, whose descriptors survive an exec."""
+    fcntl.flock(ctypes.CDLL(None).open(path.encode(), os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    write("locked")
+    sleep(seconds)
+
+
+@task(name="spin")
+def spin():
+    while True:
+        sleep(0.05)
+
+
+@task(name="traced")
+def traced():
+    write(f"traced {hasattr(sys.modules.get('sitecustomize'), 'IS_TRACING')}")
 
 
 @cache

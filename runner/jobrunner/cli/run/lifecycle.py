@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import signal
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import Protocol
@@ -17,7 +17,7 @@ from jobrunner.job import Handler, traits_of
 
 
 class Lifecycle(Protocol):
-    """Its methods are called in the process that the user has started."""
+    """Its methods are called in the process that the user has started, or in the child of an added supervisor."""
 
     @property
     def is_observed(self) -> bool:
@@ -50,8 +50,8 @@ class Herald:
         self._signals.put(number)
 
     @contextmanager
-    def announcing(self, listeners: list[Lifecycle]) -> Iterator[None]:
-        """Surround the time in which jobs run."""
+    def announcing(self, listeners: list[Lifecycle], is_replaced: Callable[[], bool] = lambda: False) -> Iterator[None]:
+        """Surround the time in which jobs run. The end of a process that another one replaces is not announced."""
         if not listeners:
             yield
             return
@@ -70,5 +70,5 @@ class Herald:
         finally:
             self._signals.put(None)
             thread.join()
-            for each in listeners:
+            for each in () if is_replaced() else listeners:
                 each.stopped()

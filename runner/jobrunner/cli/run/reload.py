@@ -15,7 +15,7 @@ from time import sleep
 from typing import Final
 
 from jobrunner.cli.run.signals import FORWARDED, RELOADING, SIGNALS, on_stop_signal
-from jobrunner.launcher import child_command
+from jobrunner.launcher import child_command, child_environ
 from jobrunner.platforms import terminal_restored
 
 TICK_SECONDS: Final = 0.3
@@ -69,7 +69,7 @@ def follow_parent() -> None:
 @contextmanager
 def _started(command: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
     lifeline, holder = os.pipe()
-    environ = {name: value for name, value in os.environ.items() if name != "JOBRUNNER_RELOAD"}
+    environ = {name: value for name, value in child_environ().items() if name != "JOBRUNNER_RELOAD"}
     environ |= {RELOADING: "1", LIFELINE: str(lifeline)}
     try:
         yield subprocess.Popen(command, env=environ, pass_fds=[lifeline])

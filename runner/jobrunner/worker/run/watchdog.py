@@ -64,7 +64,9 @@ class Watchdog:
         stuck = len(self._workers.stuck)
         if stuck > self._config.concurrency:
             remedy = (
-                "a shorter --grace kills them sooner" if self._config.supervised else "--processes kills such handlers"
+                "a shorter --grace kills them sooner"
+                if self._config.kills_stuck_handlers
+                else "--processes kills such handlers"
             )
             raise StuckError(f"{stuck} handlers are stuck, so the runner exits: {remedy}")
 
@@ -98,7 +100,7 @@ class Watchdog:
         """End the deferred jobs whose handlers have stopped, or are stuck with nothing to stop them."""
         lingering = self._leases.lingering
         for lease in list(self.deferred):
-            must_wait = lease.row.limited or self._config.supervised or not self.is_stuck(lease)
+            must_wait = lease.row.limited or self._config.kills_stuck_handlers or not self.is_stuck(lease)
             if lease not in lingering or not must_wait:
                 self._completer.end(lease, self.deferred.pop(lease))
 
