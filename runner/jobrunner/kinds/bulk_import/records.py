@@ -44,11 +44,11 @@ def read_json(lines: Callable[[], Iterator[str]], matcher: ColumnMatcher, encodi
 
 def json_cell(value: Any) -> Any:
     """Return a decoded JSON value as a cell."""
+    if type(value) is str:
+        return value.strip()
     if value is None:
         return ""
-    if isinstance(value, bool):
-        return str(value).lower()
-    return value.strip() if type(value) is str else value
+    return str(value).lower() if type(value) is bool else value
 
 
 def json_text_cell(value: Any) -> str:
