@@ -45,9 +45,28 @@ def test_code_page_must_be_named(word, code_page):
     message = refusal(content)
     assert message.startswith("line 3 is not valid utf-8: 'b,")
     assert message.endswith(
-        'save the file as "CSV UTF-8" or xlsx, or name its code page with --encoding; Western Excel uses cp1252'
+        'save the file as "CSV UTF-8" or xlsx, or name its code page with --encoding; '
+        "Western Excel uses cp1252 on Windows, and mac-roman on a Mac"
     )
     assert staged(content, code_page) == ["Ann", word]
+
+
+@pytest.mark.parametrize("given", ["latin1", "ISO-8859-1"])
+@pytest.mark.parametrize(("name", "saved_as"), [("5 € \u2013 l\u2019été", "cp1252"), ("Größe ¤ ÿ", "latin1")])
+def test_latin1_is_read_as_cp1252(name, saved_as, given):
+    assert staged(f"code,name\na,{name}\n".encode(saved_as), given) == [name]
+
+
+@pytest.mark.parametrize(
+    ("name", "iso", "windows"), [("Śląsk", "iso8859-2", "cp1250"), ("5 €", "iso8859-15", "cp1252")]
+)
+def test_windows_file_is_refused_in_an_iso_code_page(name, iso, windows):
+    text = f"code,name\na,{name}\n"
+    message = refusal(text.encode(windows), iso)
+    assert message.startswith(f"in {iso}, line 2 has a control character: 'a,")
+    assert windows in message
+    assert staged(text.encode(windows), windows) == [name]
+    assert staged(text.encode(iso), iso) == [name]
 
 
 def test_failing_line_is_quoted_and_counted_across_blocks():
