@@ -10,7 +10,7 @@ from jobrunner.kinds.bulk_import.table import joined
 
 NULL_MARKERS: Final = frozenset({"NULL", r"\N"})
 # What a spreadsheet leaves of a code of 12 digits or more. Quantities such as 1.5E+03, 1.00E+12 and 6.02E+23 are meant.
-ROUNDED_CODE: Final = re.compile(r"(?!1[.,]0+E)[1-9](([.,]\d+)?E\+0?(1[1-9]|2[01])|[.,]\d{4,}E\+0?[23]\d)")
+ROUNDED_CODE: Final = re.compile(r"-?(?!1[.,]0+E)[1-9](([.,]\d+)?E\+0?(1[1-9]|2[01])|[.,]\d{4,}E\+0?[23]\d)")
 GUARDED: Final = re.compile(
     # Digits, as in '4006381333931, but not the years '98 and '98/99.
     r"'(?!\d\d( ?[-/] ?(\d\d|\d{4})?)?$)\d[\d \xa0\u202f.,/-]*"

@@ -17,6 +17,7 @@ NOT_STORABLE: Final = re.compile(r"(?<!\\)(\\\\)*\\u0000|[\ud800-\udfff]")
 JSON: Final = json.JSONDecoder(parse_int=Number, parse_float=Number, parse_constant=error_cell)
 CONSTANTS: Final = [error_cell(name) for name in ("NaN", "Infinity", "-Infinity")]
 AFTER_ITEM: Final = re.compile(r"\s*(?:(?P<more>,)\s*|\]\s*\Z)")
+QUOTED_CHARACTERS: Final = 40
 
 Records = Iterator[tuple[int, dict[str, Any]]]
 
@@ -147,24 +148,34 @@ def _array_text(lines: Iterator[str]) -> str:
 
 def _array_items(text: str) -> Records:
     opening = re.match(r"\s*\[\s*", text)
-    start = opening.end() if opening else 0
+    if opening is None:
+        raise _misplaced(text, 0, "the JSON array must come first")
+    start = opening.end()
     for number in range(1, len(text)):
         try:
             record, end = JSON.raw_decode(text, start)
             check_depth(text[start:end])
         except ValueError, RecursionError:
             record, end = None, start
+        if number > 1 and text.startswith("]", start):
+            raise _misplaced(text, text.rindex(",", 0, start), "no comma may follow the last item")
+        if not isinstance(record, dict):
+            raise _misplaced(text, start, f"item {number} is not a JSON object")
         after = AFTER_ITEM.match(text, end)
-        if not isinstance(record, dict) or after is None:
-            line = text.count("\n", 0, end) + 1
-            raise ImportFileError(
-                f"line {line}: item {number} is not a JSON object followed by a comma or the final bracket: correct it"
-            )
+        if after is None:
+            raise _misplaced(text, end, f"item {number} must be followed by a comma, or by only the final bracket")
         _check_storable(record, text[start:end], f"item {number}")
         yield number, record
         if not after["more"]:
             return
         start = after.end()
+
+
+def _misplaced(text: str, position: int, problem: str) -> ImportFileError:
+    found = text[position:].strip()
+    line = text.count("\n", 0, text.index(found[:1], position)) + 1
+    got = repr(found[:QUOTED_CHARACTERS]) if found else "the end of the file"
+    return ImportFileError(f"line {line}: {problem}, got {got}: correct it")
 
 
 def _check_storable(record: dict[str, Any], text: str, place: str) -> None:

@@ -69,6 +69,44 @@ def test_date_cell_finds_the_entity_of_a_regional_date(conn):
     assert names(conn) == {"a|2026-01-31": "New"}
 
 
+@pytest.mark.parametrize("column", ["day", "at"])
+@pytest.mark.parametrize("cell", [date(2026, 1, 31), "2026-01-31", "1/31/2026"])
+@pytest.mark.parametrize(("key", "parts"), [("31.01.2026", []), ("A|31.01.2026", ["code"])])
+def test_date_finds_the_key_that_is_stored_with_points(conn, tenant, city, column, cell, key, parts):
+    store(conn, tenant, city, key)
+    content = workbook(one=[["code", column, "name"], ["a", cell, "New"]])
+    for _night in range(2):
+        assert imported(conn, content, key=[*parts, column]) == [None]
+        assert names(conn) == {key: "New"}
+
+
+def test_two_dates_find_the_key_with_points_in_a_larger_type(conn, tenant, city):
+    store(conn, tenant, city, "01.02.2026|31.03.2026", *map(str, range(20)))
+    imported(conn, b"day,at,name\n2026-02-01,2026-03-31,New\n", key=["day", "at"])
+    assert names(conn) == {"01.02.2026|31.03.2026": "New"} | dict.fromkeys(map(str, range(20)), "Old")
+
+
+def test_iso_date_leaves_a_key_with_points_that_was_read_month_first(conn, tenant, city):
+    store(conn, tenant, city, "03.04.2026")
+    conn.execute("""update mdm.ddm_entity set attributes = attributes || '{"day": "2026-03-04"}'""")
+    imported(conn, b"day,name\n2026-04-03,New\n", key="day")
+    assert names(conn) == {"03.04.2026": "Old", "2026-04-03": "New"}
+
+
+@pytest.mark.parametrize("code", ["a", "A"])
+def test_iso_key_wins_over_its_twin_with_points(conn, tenant, city, code):
+    store(conn, tenant, city, "a|31.01.2026", "a|2026-01-31")
+    imported(conn, f"code,day,name\n{code},2026-01-31,New\n".encode(), key=["code", "day"])
+    assert names(conn) == {"a|31.01.2026": "Old", "a|2026-01-31": "New"}
+
+
+@pytest.mark.parametrize(("key", "options"), [("day", {"exact_keys": True}), ("name", {})])
+def test_key_with_points_is_not_found_in_another_case_or_for_a_text(conn, tenant, city, key, options):
+    store(conn, tenant, city, "A|31.01.2026")
+    imported(conn, f"code,{key}\na,2026-01-31\n".encode(), key=["code", key], **options)
+    assert entities(conn, tenant).keys() == {"A|31.01.2026", "a|2026-01-31"}
+
+
 def test_two_spellings_in_a_file_are_a_repeated_key(conn):
     first, second = imported(conn, b"day,name\n31.01.2026,A\n2026-01-31,B\n", key="day")
     assert first.startswith('line 3 has the same entity_key "2026-01-31"')

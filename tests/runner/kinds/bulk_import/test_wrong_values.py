@@ -3,6 +3,7 @@
 import csv
 import io
 import json
+from datetime import date
 
 import pytest
 from openpyxl import Workbook, load_workbook
@@ -73,6 +74,9 @@ COMMA = {"list_separator": ","}
     [
         ("csv", "ean", "4.00638E+12", {}, "enter all its digits", "4006381333931", "4006381333931"),
         ("xlsx", "ean", "3,4012345E+017", {}, "enter all its digits", "340123451234567891", "340123451234567891"),
+        ("csv", "ean", "-4,97077E+12", {}, "enter all its digits", "+49-7077-123456", "+49-7077-123456"),
+        ("xlsx", "ean", (date(2026, 3, 4), "d-mmm"), {}, "enter it again, as text", "3-4", "3-4"),
+        ("xlsx", "sizes", (date(2026, 3, 4), r"d\-mmm"), {}, "enter it again, as text", "3-4", ["3-4"]),
         ("json", "ean", "2.5E+12", {}, "leave out the plus sign", "2.5E12", "2.5E12"),
         ("xlsx", "ean", 3.40123451234567e17, {}, "enter all of them", "340123451234567891", "340123451234567891"),
         ("xlsx", "sizes", 4111111111111110, {}, "enter all of them", "4111111111111110", ["4111111111111110"]),
@@ -83,7 +87,7 @@ COMMA = {"list_separator": ","}
         ("csv", "sizes", "red; blue", COMMA, "write a JSON list", '["red; blue"]', ["red; blue"]),
         ("json", "sizes", "red\nblue", COMMA, "separate its values with ','", "red,blue", ["red", "blue"]),
     ],
-    ids=range(11),
+    ids=range(14),
 )
 def test_cell_is_rejected_until_it_is_corrected(conn, rejects, form, column, cell, options, remedy, typed, result):
     imported(conn, b"code,name\na,Old\n")
