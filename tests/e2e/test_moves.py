@@ -65,7 +65,8 @@ def upgraded(old):
             devserver.run([program(server, "pg_checksums"), "--disable", "-N", server.data], server.base)
         places = ("-b", old.bin, "-B", new.bin, "-d", old.data, "-D", new.data)
         done = devserver.run([program(new, "pg_upgrade"), *places, "-U", new.superuser, "--no-sync"], new.base)
-        assert done.returncode == 0, done.stdout
+        logs = new.data.glob("pg_upgrade_output.d/*/log/pg_upgrade_dump_*.log")
+        assert done.returncode == 0, "\n".join([done.stdout, *(log.read_text()[-2000:] for log in logs)])
         yield devserver.start(new.base, options=OPTIONS)
 
 

@@ -270,6 +270,12 @@ def test_rejects_that_a_policy_hides_are_not_said_to_be_deleted(platform):
     assert f"row-level security hides import {import_id}" in log
 
 
+def test_takeover_is_in_the_platforms_audit_log(platform):
+    with platform.copy("moved") as moved:
+        moved.execute(moved.dsn(INSTALLER), "select mdm.take_over_jobs()")
+        assert moved.column("select object_id from mdm.aa_audit_log where object_type = 'database'") == ["moved"]
+
+
 def test_installer_clears_a_copy_for_all_tenants(platform):
     enabled = "select distinct enabled from mdm.aa_webhook_endpoint"
     assert True in platform.column(enabled)

@@ -162,16 +162,14 @@ def test_upgrade_under_traffic_fails_no_enqueue(empty_dsn, connect):
     assert value(apps[0], "select count(*) from mdm.get_job(%s)", their_job) == 0
 
 
-@pytest.mark.parametrize(
-    ("view", "columns"),
-    [
-        ("aa_principal_tenant", "principal_id uuid, tenant_id uuid"),
-        ("aa_principal", "id uuid primary key, name text unique, kind text, role_name name unique"),
-    ],
-)
-def test_platform_with_a_view_of_principals_is_advised_a_dump_that_works(own_server, connect, view, columns):
+@pytest.mark.parametrize("view", ["aa_principal", "aa_principal_tenant"])
+def test_platform_with_a_view_of_principals_is_advised_a_dump_that_works(own_server, connect, view):
     conn = connect(dsn=own_server.dsn())
-    conn.execute(f"{BY_SETTING}; create table mdm.theirs ({columns}); create view mdm.{view} as table mdm.theirs")
+    conn.execute(f"""{BY_SETTING};
+        create table mdm.aa_principal (id uuid primary key, name text unique, kind text, role_name name unique);
+        create table mdm.aa_principal_tenant (principal_id uuid, tenant_id uuid);
+        alter table mdm.{view} rename to theirs;
+        create view mdm.{view} as table mdm.theirs""")
     with pytest.raises(SchemaError, match="pg_dump needs a login with BYPASSRLS") as refusal:
         schema.migrate(own_server.dsn(), engine_only=True)
     assert "--enable-row-security" not in str(refusal.value)
