@@ -139,10 +139,7 @@ begin
         union all
         select a.job_id from mdm.aa_job_wait_item a where a.child_id = e.child_id
         union all
-        select a.job_id
-        from mdm.aa_job_wait_item a
-        where a.signal = e.signal
-          and (a.tenant_id = e.tenant_id or (a.tenant_id is null and e.tenant_id is null))
+        select a.id from mdm._jobs_to_check(e.signal, e.tenant_id) a (id) where e.signal is not null
         offset 0) i (job_id)
       where e.due_at between c_since and c_now
         and (select true from mdm.aa_job_wait o where o.job_id = i.job_id and o.state = 'open')

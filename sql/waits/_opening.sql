@@ -184,9 +184,10 @@ begin
     from unnest(p_requests) r),
   wait as (
     insert into mdm.aa_job_wait as w (
-      job_id, wait_no, name, state, size, depth, until, note, deadline, closed_at, outcomes)
+      job_id, wait_no, name, state, size, depth, until, note, deadline, closed_at, outcomes, may_have_plain)
     select r.job_id, r.wait_no, r.name, case r.size when 0 then 'closed' else 'open' end, r.size, r.depth, r.until,
-      r.note, r.deadline, case r.size when 0 then clock_timestamp() end, case r.size when 0 then r.items end
+      r.note, r.deadline, case r.size when 0 then clock_timestamp() end, case r.size when 0 then r.items end,
+      r.items @? '$[*] ? (exists(@.signal) && !exists(@.own))'
     from request r
     on conflict (job_id, wait_no) do update
     set (state, watched_place, opened_at, deadline, note)

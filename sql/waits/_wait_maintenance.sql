@@ -30,7 +30,11 @@ begin
       select i.status not in ('pending', 'running')
       from mdm._item_states(o.job_id, o.wait_no) i
       where i.place = coalesce(o.watched_place, o.size)), true)
-      or exists (select from mdm._deciding_item(o, statement_timestamp())) as may_be_over
+      or exists (select from mdm._deciding_item(o, statement_timestamp()))
+      or exists (
+        select
+        from mdm._addressed_items(o) a
+        where o.until <> 'all' or a.place = coalesce(o.watched_place, o.size)) as may_be_over
     from mdm.aa_job_wait o
     where o.state = 'open'
       and o.job_id > c_after_id

@@ -49,6 +49,12 @@ def send(conn: Connection, key: str, content: Any = None, **options: Any) -> boo
     return bool(call(conn, "send_signal", key=key, value=Jsonb(content), **options)[0]["send_signal"])
 
 
+def send_to(conn: Connection, job: dict[str, Any], content: Any, key: str = "review", **options: Any) -> bool:
+    """Address a signal to a job."""
+    address = Jsonb({"job_id": job["id"], **options})
+    return bool(value(conn, "select mdm.put_signal(%s, %s, %s)", key, Jsonb(content), address))
+
+
 def resolve(conn: Connection) -> int:
     """Return how many jobs became due."""
     return int(value(conn, "select mdm.close_batches()") or 0)

@@ -1,0 +1,24 @@
+-- Until version 0.18.0, a signal that was addressed to a job did not reach its wait for the shared key. Such a signal
+-- may be stale by now, so only a person can send it again. The statements read the values, which stay out of the log.
+do $$
+declare
+  v_list text;
+begin
+  select string_agg(
+    format(E'job %s, sent at %s:\n  select mdm.put_signal(%L, s.value, %L) from mdm.get_signal(%L, %L) s;', m.job_id,
+      date_trunc('second', m.sent_at), m.signal, jsonb_build_object('job_id', m.job_id), m.key, m.tenant_id),
+    E'\n' order by m.job_id, m.key)
+  into v_list
+  from (
+    select distinct w.job_id, i.signal, g.key, g.tenant_id, g.sent_at
+    from mdm.aa_job_wait w
+    cross join lateral mdm._plain_items(w) i
+    join mdm.aa_job_signal g on g.key = i.own_key and g.tenant_id is not distinct from i.tenant_id
+    where g.job_id is null
+      and not mdm._has_own_wait(g.key, g.tenant_id)) m;
+  if v_list is not null then
+    raise warning 'these workflows wait for a signal that was sent to them before version 0.18.0, and never arrived'
+      using detail = v_list, hint = 'Run the statement for each answer that still holds. Otherwise send a new one.';
+  end if;
+end
+$$;
