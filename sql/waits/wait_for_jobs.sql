@@ -20,9 +20,7 @@ declare
 begin
   perform mdm.require_isolation();
   -- No lock yet: the handler may go on for long in this transaction, and must stay open to heartbeats and cancellation.
-  if mdm.lease_state(p_job_id, p_lease_no) <> 'running' then
-    perform mdm._raise_lease_lost(p_job_id, p_lease_no);
-  end if;
+  perform mdm._require_lease(p_job_id, p_lease_no);
   select w.outcomes into v_outcomes from mdm.aa_job_wait w where w.job_id = p_job_id and w.name = p_name;
   if v_outcomes is not null then
     return v_outcomes;
