@@ -58,7 +58,8 @@ class JobStatus:
         last_error: The error of the last failed attempt, or the reason for cancelling.
         progress: The last `ctx.progress()`, with the keys `done`, `total` and `note`.
         result: What the handler returned, in JSON's types.
-        errors: The last 100 failed attempts, each with the keys `attempt`, `at` and `error`.
+        errors: The last 100 failed attempts, each with the keys `attempt`, `at` and `error`. The entry of
+            `error_after_finish` also has `after_finish`.
         continued_as: If the job is done because it has called `ctx.continue_with`, the latest job of its workflow.
         waiting: A `JobWait` if the job is pending because it waits for jobs, a signal or the end of a sleep.
         result_error: If the job is done but its result could not be stored, or is too large for the page of
@@ -103,6 +104,11 @@ class JobStatus:
     def cancelled(self) -> bool:
         """True when the job was cancelled, or has expired before it started."""
         return self.status == "failed"
+
+    @property
+    def error_after_finish(self) -> str | None:
+        """What failed or was lost after `ctx.finish` or `chunk.finish` had made the job done, or None."""
+        return next((each["error"] for each in self.errors if each.get("after_finish")), None)
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,7 +43,12 @@ begin
         ('done', 'finished',
           coalesce(v_job.last_error, format('done at %s%s', date_trunc('second', v_job.completed_at),
             ', and continued as #' || nullif(mdm._latest_job(p_job_id), p_job_id)::text))
-            || coalesce('; its result was not stored: ' || mdm.get_result_error(p_job_id), ''), null),
+            || coalesce('; its result was not stored: ' || mdm.get_result_error(p_job_id), '')
+            || coalesce((
+              select '; error after it had finished: ' || (a.value ->> 'error')
+              from mdm._attempts_of(p_job_id) a
+              where v_job.status = 'done' and a.value ? 'after_finish'
+              limit 1), ''), null),
         ('failed', 'stopped',
           coalesce(v_job.last_error, format('stopped at %s', date_trunc('second', v_job.completed_at))), null),
         ('dlq', 'dead',

@@ -37,5 +37,5 @@ $$;
 comment on function mdm.get_job(bigint) is
   'Returns the state of a job without its payload, or no row if it does not exist or has been purged. progress '
   '({"done", "total", "note"}) is the last reported progress, and result the handler''s return value. errors lists the '
-  'failed attempts, each with its number, time and error. If a done job has no result, get_result_error says whether '
-  'one was lost.';
+  'failed attempts, each with its number, time and error. An entry with "after_finish": true is an error or loss '
+  'that came after the job was done. If a done job has no result, get_result_error says whether one was lost.';

@@ -140,6 +140,17 @@ def test_runner_logs_an_unawaited_finish_and_does_not_repeat_the_job(conn, dsn, 
     assert [line["job_id"] for line in said(lines, "finish_not_awaited")] == [job_id] * errors
 
 
+@pytest.mark.parametrize(("returned", "stored"), [(None, 5), (6, 6)])
+def test_result_of_an_unawaited_finish_is_stored_unless_another_is_returned(conn, dsn, job_id, returned, stored):
+    async def handler(_, ctx):
+        async with writing(dsn) as session:
+            ctx.finish(session, 5)
+        return returned
+
+    assert drain(dsn, {KIND: handler}).done == 1
+    assert Jobs().status(conn, job_id).result == stored
+
+
 @pytest.mark.parametrize("function", [forgets, returns])
 @pytest.mark.parametrize("helper", ["call", "run_due", "eager"])
 def test_helper_fails_for_an_unawaited_finish(conn, dsn, helper, function):

@@ -15,3 +15,12 @@ def test_reason_for_a_lost_result_is_shown_as_text(dashboard, conn):
     browser = Browser(dashboard).log_in(ADMIN)
     assert "its result was not stored: <b> is not JSON" in browser.text(f"/jobs/{lost['id']}")
     assert "not stored" not in browser.text(f"/jobs/{plain['id']}")
+
+
+def test_error_after_the_finish_is_shown_as_text_and_not_as_a_failed_attempt(dashboard, conn):
+    done = make_job(conn, "running")
+    finish(conn, done)
+    call(conn, "save_late_errors", job_ids=[done["id"]], lease_nos=[done["lease_no"]], errors=["<b> came late"])
+    text = Browser(dashboard).log_in(ADMIN).text(f"/jobs/{done['id']}")
+    assert "an error after it had finished: <b> came late" in text
+    assert "Attempt 1 failed" not in text

@@ -1,0 +1,31 @@
+"""The error that follows a job's completion meets a purge, or another lease."""
+
+from __future__ import annotations
+
+from factories.jobs import call, finish, make_job, value
+
+STEPS = "select count(*) from mdm.aa_job_step"
+
+
+def save(conn, job, lease_no=None):
+    call(conn, "save_late_errors", job_ids=[job["id"]], lease_nos=[lease_no or job["lease_no"]], errors=["late"])
+
+
+def test_purge_leaves_no_error_behind(conn, overlap):
+    job = make_job(conn, "running")
+    finish(conn, job)
+    conn.execute("update mdm.aa_job set completed_at = now() - interval '1 year'")
+    overlap(lambda early: call(early, "purge_jobs"), lambda late: save(late, job))
+    assert value(conn, "select count(*) from mdm.aa_job") == 0
+    assert value(conn, STEPS) == 0
+
+
+def test_only_the_lease_that_has_finished_a_job_stores_an_error_and_only_once(conn):
+    job = make_job(conn, "running")
+    save(conn, job)
+    finish(conn, job)
+    save(conn, job, lease_no=job["lease_no"] + 1)
+    assert value(conn, STEPS) == 0
+    save(conn, job)
+    save(conn, job)
+    assert value(conn, STEPS) == 1
