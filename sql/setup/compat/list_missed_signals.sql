@@ -18,7 +18,7 @@ begin
       and not mdm._has_own_wait(g.key, g.tenant_id)) m;
   if v_list is not null then
     raise warning 'these workflows wait for a signal that was sent to them before version 0.18.0, and never arrived'
-      using detail = v_list, hint = 'Run the statement for each answer that still holds. Otherwise send a new one.';
+      using hint = E'Run the statement for each answer that still holds. Otherwise send a new one.\n' || v_list;
   end if;
 end
 $$;

@@ -36,7 +36,8 @@ LOSSES = {
 }
 
 
-def finishing(dsn, way, afterwards, result=None):
+def finisher(jobs, dsn, way, afterwards, result=None):
+    @jobs.handler(name=KIND)
     def handler(ctx, token: str = ""):
         if way == "chunk":
             with ctx.chunk() as chunk:
@@ -46,8 +47,12 @@ def finishing(dsn, way, afterwards, result=None):
                 ctx.finish(session, result)
         return afterwards(ctx)
 
+    return handler
+
+
+def finishing(*args, **options):
     jobs = Jobs()
-    jobs.handler(name=KIND)(handler)
+    finisher(jobs, *args, **options)
     return jobs
 
 
@@ -139,7 +144,7 @@ def test_helper_raises_the_reason(conn, dsn, helper, way, loss):
             run_due(conn, jobs)
         else:
             with eager():
-                jobs[KIND].enqueue(conn)
+                finisher(Jobs(), dsn, way, afterwards).enqueue(conn)
     assert reason in str(raised.value)
 
 
@@ -153,12 +158,13 @@ def test_helper_that_raises_no_errors_stores_the_reason(conn, dsn):
 
 
 def test_parent_does_not_see_a_lost_result_as_a_failure(conn, dsn):
-    jobs = finishing(dsn, "session", lambda ctx: True)
+    jobs = Jobs()
+    child = finisher(jobs, dsn, "session", lambda ctx: True)
 
     @jobs.handler
     def parent(ctx):
         with suppress(WaitFailed):
-            return [ctx.wait("child", jobs[KIND].new())]
+            return [ctx.wait("child", child.new())]
 
     with pytest.raises(RuntimeError, match=LOST_RESULT):
         call(parent, {}, FakeContext(conn))
@@ -169,7 +175,7 @@ def test_parent_does_not_see_a_lost_result_as_a_failure(conn, dsn):
 
 
 def test_direct_call_returns_a_late_result(conn, dsn):
-    assert finishing(dsn, "session", lambda ctx: 7)[KIND].run() == 7
+    assert finisher(Jobs(), dsn, "session", lambda ctx: 7).run() == 7
 
 
 @pytest.mark.parametrize(("tries", "expected"), [(1, ("pending", 0)), (2, ("done", 1))])
