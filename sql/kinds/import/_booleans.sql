@@ -4,14 +4,15 @@
 -- Returns a word in lower case, as far as the letters of the words for true and false are concerned.
 -- lower() depends on the database's locale: under C it leaves Cyrillic as it is, and in Turkish it changes I to a
 -- dotless i. This function also drops Greek accents, which capitals do not have, and replaces the dotless i and the
--- final sigma with the ordinary letters.
+-- final sigma with the ordinary letters. Most words are ASCII, and take the quick first branch.
 create or replace function mdm._fold_boolean_word(p_text text)
 returns text
 language sql
 immutable
 parallel safe
 as $$
-  select translate(p_text,
+  select case when octet_length(p_text) = char_length(p_text) then lower(p_text collate ucs_basic) else translate(
+    p_text,
     E'ABCDEFGHIJKLMNOPQRSTUVWXYZ'
     '\u00c1\u00c3\u00c4\u00cc\u00cd\u00d3\u00d4\u0102\u011e\u0141\u015e\u0391\u0394\u0395\u0397\u0398\u0399\u039b'
     '\u039d\u039f\u03a3\u03a5\u03a7\u03a8\u0410\u0411\u0414\u0415\u0416\u0418\u041a\u041b\u041d\u041e\u0421\u0422'
@@ -19,7 +20,7 @@ as $$
     E'abcdefghijklmnopqrstuvwxyz'
     '\u00e1\u00e3\u00e4\u00ec\u00ed\u00f3\u00f4\u0103\u011f\u0142\u015f\u03b1\u03b4\u03b5\u03b7\u03b8\u03b9\u03bb'
     '\u03bd\u03bf\u03c3\u03c5\u03c7\u03c8\u0430\u0431\u0434\u0435\u0436\u0438\u043a\u043b\u043d\u043e\u0441\u0442'
-    '\u0445\u044c\u0456i\u03c3\u03b5\u03b5\u03b7\u03b7\u03b9\u03b9\u03bf\u03bf');
+    '\u0445\u044c\u0456i\u03c3\u03b5\u03b5\u03b7\u03b7\u03b9\u03b9\u03bf\u03bf') end;
 $$;
 
 -- Returns the boolean that a word or digit stands for, or NULL.
