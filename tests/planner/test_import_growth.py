@@ -72,6 +72,9 @@ class Platform:
 
     def job(self, size):
         """Measure an early and a late chunk of an import."""
+        # A chunk looks at the imports of the last hour, and the test has run more of them by the second call.
+        self._loader.execute("""update mdm.aa_import set completed_at = completed_at - interval '2 hours'
+            where completed_at > now() - interval '1 hour'""")
         prefix = next(self._numbers)
         import_id = upload(self.conn, OWN, self.type_id, [])
         self.conn.execute(
@@ -126,6 +129,19 @@ def test_stored_key_and_small_tenant_need_no_index_on_spellings(make_database):
     large = platform.feeds()
     for step in ("stored key: start", "small tenant: start"):
         assert_flat(small=small[step], large=large[step])
+
+
+def test_new_number_is_looked_up_in_its_padded_spellings(make_database):
+    platform = Platform(make_database())
+    work = {}
+    for size in (300, 400, 4000):  # the first warms the session up
+        platform.grow(size)
+        upload(platform.conn, OWN, platform.type_id, [(str(size + 1), {"name": "new"})])
+        claimed = claimed_import(platform.conn)
+        with measuring(platform.conn) as work[size]:
+            chunk(platform.conn, claimed)
+        run_chunks(platform.conn, claimed)
+    assert_flat(small=work[400], large=work[4000])
 
 
 def test_index_on_spellings_serves_a_table_with_policies(make_database):
