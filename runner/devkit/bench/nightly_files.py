@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import csv
 import io
-import json
 import random
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from functools import partial
+from time import process_time
 from typing import Any, Final
 
 from cities import register
 from entity_costs import Cost, Scope, cpu_seconds, measuring
 from kit import Bench
+from machine import precise_seconds
 from paces import connect, follow
 from tables import Connection, number_of
 
@@ -38,7 +40,7 @@ CHANGED_EVERY: Final = 50  # rows
 UPSERT: Final = """
     insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes)
     select %(tenant)s, %(type)s, s.entity_key, s.attributes
-    from staged s
+    from (select t.number, to_jsonb(t) from staged t offset 0) s (entity_key, attributes)
     left join mdm.ddm_entity e
       on e.tenant_id = %(tenant)s and e.entity_type_id = %(type)s and e.entity_key = s.entity_key
     where e.attributes is distinct from s.attributes
@@ -49,66 +51,84 @@ IS_DONE: Final = "select count(*) from mdm.aa_import where status = 'done'"
 # Like jsonb's equality, its hash takes 12.0 for the 12 that an import stores.
 CHECKSUM: Final = "select sum(jsonb_hash(attributes) # hashtext(concat(entity_key, search_vector))) from mdm.ddm_entity"
 
-Articles = Iterator[dict[str, Any]]
-Load = Callable[[str, Connection, Scope, Articles], float]  # returns the database's CPU seconds
+
+@dataclass(frozen=True, slots=True)
+class Cpu:
+    """The CPU seconds of one load."""
+
+    database: float
+    programs: float  # the client that reads the file, and the runner
+
+
+Load = Callable[[str, Connection, Scope, bytes], Cpu]
 
 
 def nightly(bench: Bench, rows: int) -> None:
     """Take turns with plain SQL, and report the medians of the second night."""
     loads: dict[str, Load] = {"import": partial(_import, bench), "upsert": _upsert}
     costs = bench.alternate({name: partial(_second_night, bench, rows, load) for name, load in loads.items()})
-    if len({cost.checksum for runs in costs.values() for cost in runs}) > 1:
+    if len({cost.checksum for runs in costs.values() for _, cost in runs}) > 1:
         raise SystemExit("bench: the import and plain SQL have stored different entities")
     measure = f"{rows:,} articles again, {1 / CHANGED_EVERY:.0%} changed"
     limit = "COPY and one upsert"
-    cpu = {name: [cost.cpu_seconds for cost in runs] for name, runs in costs.items()}
-    wal = {name: [cost.wal_bytes / rows / 1000 for cost in runs] for name, runs in costs.items()}
-    bench.report("platform", f"{measure}: database CPU", cpu["import"], "s", cpu["upsert"], limit)
+    total = {name: [cpu.database + cpu.programs for cpu, _ in runs] for name, runs in costs.items()}
+    database = {name: [cpu.database for cpu, _ in runs] for name, runs in costs.items()}
+    wal = {name: [cost.wal_bytes / rows / 1000 for _, cost in runs] for name, runs in costs.items()}
+    bench.report("platform", f"{measure}: all CPU", total["import"], "s", total["upsert"], limit)
+    bench.report("platform", f"{measure}: database CPU", database["import"], "s", database["upsert"], limit)
     bench.report("platform", f"{measure}: WAL", wal["import"], "kB/row", wal["upsert"], limit)
 
 
-def _second_night(bench: Bench, rows: int, load: Load) -> Cost:
+def _second_night(bench: Bench, rows: int, load: Load) -> tuple[Cpu, Cost]:
     """Store the first night's articles with plain SQL, and measure the load of the second night's."""
     with bench.database() as dsn, connect(dsn) as conn:
         scope = register(conn, TYPE, COLUMNS, SEARCHABLE)
-        _upsert(dsn, conn, scope, _articles(rows, has_changes=False))
+        _upsert(dsn, conn, scope, _file(rows, has_changes=False))
+        file = _file(rows, has_changes=True)
         [(first_night,)] = conn.execute("select clock_timestamp()").fetchall()
         with measuring(conn) as cost:
-            cost.cpu_seconds = load(dsn, conn, scope, _articles(rows, has_changes=True))
+            cpu = load(dsn, conn, scope, file)
         cost.checksum = number_of(conn, CHECKSUM)
         written = conn.execute("select from mdm.ddm_entity where updated_at > %s", (first_night,)).rowcount
     if written != rows // CHANGED_EVERY:
         raise SystemExit(f"bench: {written} entities were written, but {rows // CHANGED_EVERY} have changed")
-    return cost
+    return cpu, cost
 
 
-def _import(bench: Bench, dsn: str, conn: Connection, scope: Scope, articles: Articles) -> float:
+def _import(bench: Bench, dsn: str, conn: Connection, scope: Scope, file: bytes) -> Cpu:
+    database_began = cpu_seconds(conn)
+    client_began = process_time()
+    import_file(conn, io.BytesIO(file), tenant=scope[0], entity_type=TYPE, key=KEY)
+    client_seconds = process_time() - client_began
+    staging_seconds = cpu_seconds(conn) - database_began
+    with bench.runner(dsn, kinds="bulk_import") as runner:
+        pace = follow(conn, runner, lambda: number_of(conn, IS_DONE), 1)
+        return Cpu(staging_seconds + pace.cpu_seconds, client_seconds + precise_seconds(runner.pid))
+
+
+def _upsert(_dsn: str, conn: Connection, scope: Scope, file: bytes) -> Cpu:
+    """Copy the file to a typed temporary table, and write the rows that differ."""
+    columns = ", ".join(f"{name} {data_type}" for name, data_type in COLUMNS.items())
+    database_began = cpu_seconds(conn)
+    client_began = process_time()
+    with conn.transaction(), conn.cursor() as cursor:
+        cursor.execute(f"create temporary table staged ({columns}) on commit drop")
+        with cursor.copy("copy staged from stdin (format csv, header)") as copy:
+            copy.write(file)
+        cursor.execute("set local jit = off")
+        cursor.execute(UPSERT, {"tenant": scope[0], "type": scope[1]})
+    return Cpu(cpu_seconds(conn) - database_began, process_time() - client_began)
+
+
+def _file(count: int, *, has_changes: bool) -> bytes:
     text = io.StringIO()
     writer = csv.DictWriter(text, list(COLUMNS))
     writer.writeheader()
-    writer.writerows(articles)
-    began = cpu_seconds(conn)
-    import_file(conn, io.BytesIO(text.getvalue().encode()), tenant=scope[0], entity_type=TYPE, key=KEY)
-    staging_seconds = cpu_seconds(conn) - began
-    with bench.runner(dsn, kinds="bulk_import") as runner:
-        pace = follow(conn, runner, lambda: number_of(conn, IS_DONE), 1)
-    return staging_seconds + pace.cpu_seconds
+    writer.writerows(_articles(count, has_changes=has_changes))
+    return text.getvalue().encode()
 
 
-def _upsert(_dsn: str, conn: Connection, scope: Scope, articles: Articles) -> float:
-    """Copy finished JSON to a temporary table, and write the rows that differ."""
-    began = cpu_seconds(conn)
-    with conn.transaction(), conn.cursor() as cursor:
-        cursor.execute("create temporary table staged (entity_key text, attributes jsonb) on commit drop")
-        with cursor.copy("copy staged from stdin") as copy:
-            for article in articles:
-                copy.write_row((article[KEY], json.dumps(article)))
-        cursor.execute("set local jit = off")
-        cursor.execute(UPSERT, {"tenant": scope[0], "type": scope[1]})
-    return cpu_seconds(conn) - began
-
-
-def _articles(count: int, *, has_changes: bool) -> Articles:
+def _articles(count: int, *, has_changes: bool) -> Iterator[dict[str, Any]]:
     """Generate the same articles in each call, with some blank values. A change is a new price."""
     rng = random.Random(1)
 
@@ -140,8 +160,8 @@ def _articles(count: int, *, has_changes: bool) -> Articles:
             "width": mostly(rng.randrange(5, 500)),
             "stock": rng.randrange(5000),
             "pack_size": rng.choice([1, 10, 50, 100]),
-            "is_active": rng.random() < 0.9,
-            "is_hazardous": rng.random() < 0.03,
+            "is_active": str(rng.random() < 0.9).lower(),
+            "is_hazardous": str(rng.random() < 0.03).lower(),
             "valid_from": since.isoformat(),
             "valid_until": mostly((since + timedelta(3000)).isoformat()),
             "edited_at": (datetime(2024, 1, 1) + timedelta(minutes=rng.randrange(10**6))).isoformat(),
