@@ -46,6 +46,7 @@ def marker_behind(size_bytes):
     ("changes", "setting"),
     [
         ({}, "AlertEncrypted"),
+        ({"AlertEncryptedArchive": "yes", "AlertExceedsMax": "yes", "MaxFileSize": "100M"}, "AlertEncrypted"),
         ({"AlertEncrypted": "yes"}, "AlertExceedsMax"),
         ({"AlertEncrypted": "yes", "MaxRecursion": "100"}, "AlertExceedsMax"),
         pytest.param(ALERTS, "MaxFileSize", marks=slow),
@@ -54,6 +55,11 @@ def marker_behind(size_bytes):
 )
 def test_cool_down_names_the_setting_that_is_wrong(changes, setting):
     with running_clamd(**AS_INSTALLED | changes) as clamd, pytest.raises(RateLimited, match=f"set {setting} to"):
+        scan(clamd)
+
+
+def test_clamd_that_opens_no_pdf_gives_no_verdicts():
+    with running_clamd(ScanPDF="no") as clamd, pytest.raises(RateLimited, match=r"an encrypted PDF: .*ScanPDF"):
         scan(clamd)
 
 
@@ -74,7 +80,7 @@ def test_probes_can_be_turned_off_to_accept_encrypted_files():
 def test_threads_of_a_process_send_each_probe_once():
     with running_clamd() as clamd, ThreadPoolExecutor(8) as pool:
         assert list(pool.map(scan, [clamd] * 16)) == [None] * 16
-        assert_findings(clamd, 3)
+        assert_findings(clamd, 4)
 
 
 def test_probe_that_has_passed_is_not_repeated_while_another_fails():
@@ -82,7 +88,7 @@ def test_probe_that_has_passed_is_not_repeated_while_another_fails():
         for _ in range(3):
             with pytest.raises(RateLimited):
                 scan(clamd)
-        assert_findings(clamd, 1)
+        assert_findings(clamd, 2)
 
 
 def test_probe_that_clamd_cannot_scan_starts_a_cool_down(monkeypatch):
@@ -91,7 +97,7 @@ def test_probe_that_clamd_cannot_scan_starts_a_cool_down(monkeypatch):
 
     def serve(client, over):
         take(client)
-        is_last = next(connections) == 2
+        is_last = next(connections) == len(PROBES) - 1
         client.sendall(b"stream: Can't write to file ERROR\0" if is_last else b"stream: Heuristics.Encrypted FOUND\0")
 
     with stub(serve) as (host, port), pytest.raises(RateLimited, match=r"got no verdict: .*Can't write to file"):
