@@ -57,3 +57,13 @@ def test_many_addresses_are_masked_in_any_case(conn):
 
 def test_secret_of_a_step_is_masked(conn):
     assert shown(conn, None, ["with s3cret"], step={"token": "s3cret"}) == ["with [redacted]"]
+
+
+def test_large_result_of_a_job_with_very_many_secrets_is_hidden_as_a_whole(conn):
+    addresses = [f"person.{number}@example.org" for number in range(12000)]
+    assert shown(conn, addresses, addresses) == "[redacted: too large to search for so many secrets]"
+
+
+def test_small_result_of_a_job_with_very_many_secrets_is_shown(conn):
+    addresses = [f"person.{number}@example.org" for number in range(12000)]
+    assert shown(conn, addresses, {"sent": 11999, "bad": addresses[7]}) == {"sent": 11999, "bad": "[redacted]"}
