@@ -26,6 +26,7 @@ def note_calls(secrets: Secrets, job: Job, task: Any, calls: Sequence[Call]) -> 
     declared = (attribute(task, "job_settings") or {}).get("redact") or ()
     if not declared and set(secrets.keys) <= {MESSAGE_KEY}:
         secrets.keys = ()
+        secrets.set_payload(None)
         return
     payload = job.payload
 

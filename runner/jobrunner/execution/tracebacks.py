@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import re
 from collections.abc import Iterable
-from contextlib import suppress
 from traceback import TracebackException, format_tb, walk_tb
 from types import CodeType, FrameType, TracebackType
 from typing import Final, NamedTuple
@@ -78,26 +76,6 @@ def place(frames: Iterable[tuple[FrameType, int]]) -> str | None:
         if origin in ("", own):
             found = f"{name}:{line}"
     return found
-
-
-def clear_locals(error: BaseException) -> None:
-    """Free the local variables that an exception and its causes keep alive. File names and lines remain."""
-    pending: list[BaseException | None] = [error]
-    seen = set()
-    while pending:
-        current = pending.pop()
-        if current is None or id(current) in seen:
-            continue
-        seen.add(id(current))
-        pending += [current.__cause__, current.__context__]
-        if isinstance(current, BaseExceptionGroup):
-            pending += current.exceptions
-        for frame, _ in walk_tb(current.__traceback__):
-            # Before Python 3.13, clear() closes a suspended coroutine, which other jobs may depend on.
-            # Only frames that have finished are tracked.
-            if gc.is_tracked(frame):
-                with suppress(RuntimeError):
-                    frame.clear()
 
 
 def _origin(name: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -49,9 +48,7 @@ def _hide(record: logging.LogRecord) -> bool:
             secrets.for_log(repr(each)) if isinstance(each, BaseException) and secrets.are_quoted_by(each) else each
             for each in record.args
         )
-    error = record.exc_info[1] if record.exc_info else None
-    # Celery logs a wrapper or a copy of the exception that is being handled.
-    if record.exc_info and any(each and secrets.are_quoted_by(each) for each in (error, sys.exception())):
+    if record.exc_info:  # its frames are still running, so their variables cannot be cleared
         record.exc_text = secrets.for_log(logging.Formatter().formatException(record.exc_info))
         record.exc_info = None
     return True

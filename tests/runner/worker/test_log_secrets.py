@@ -1,13 +1,17 @@
 """No log record shows a value that its job's kind redacts, wherever the job has got it from."""
 
 import json
+import threading
+from contextlib import suppress
 from dataclasses import dataclass
+from traceback import walk_tb
 from urllib.parse import quote
 
 import pytest
 
 from factories.jobs import enqueue, make_kind, rows
-from jobrunner import Context, Jobs, RateLimited, Signal, Snooze
+from jobrunner import Context, Jobs, RateLimited, Signal, Snooze, logs
+from jobrunner.util.secret_values import Secrets
 from runnerkit import drain, logged
 
 TOKEN = "s3cret/" + "töken"
@@ -198,3 +202,117 @@ def test_bulk_call_is_split_without_showing_secrets(conn, dsn, lines, is_async):
     assert "s3cret" not in logged(lines)
     assert record_of(lines, "call_split").fields["error"] == 'ValueError: refused ["[redacted]", "[redacted]"]'
     assert record_of(lines, "job_dead").fields["error"] == 'ValueError: refused ["[redacted]"]'
+
+
+def variables_in(error):
+    """Return what an error tracker finds in the frames of an exception and of its causes."""
+    own = [dict(frame.f_locals) for frame, _ in walk_tb(error.__traceback__)]
+    return own + (variables_in(error.__context__) if error.__context__ else [])
+
+
+@pytest.mark.parametrize("how", ["plain", "async", "item of a bulk call", "caught refusal"])
+def test_logged_exception_has_no_variables_in_its_frames(conn, dsn, lines, how):
+    jobs = Jobs()
+
+    def charge(token):
+        raise TimeoutError("the bank is silent")
+
+    async def awaited(token):
+        charge(token)
+
+    def bulk(ctx, pushes):
+        try:
+            charge(pushes[0].token)
+        except TimeoutError as error:
+            ctx.fail(pushes[0], error)
+
+    def catching(ctx: Context, token):
+        for _ in range(2):
+            with suppress(Exception):
+                ctx.step("twice", lambda: 1)
+
+    if how == "item of a bulk call":
+        jobs.bulk(Push, size=2, name="call")(bulk)
+    else:
+        jobs.handler(name="call")({"plain": charge, "async": awaited, "caught refusal": catching}[how])
+    make_kind(conn, "call", redact=["token"], max_attempts=1)
+    enqueue(conn, "call", payload={"token": TOKEN})
+    drain(dsn, jobs)
+    variables = variables_in(record_of(lines, "job_dead").exc_info[1])
+    assert variables
+    assert not any(variables)
+
+
+def test_small_numbers_in_a_redacted_object_leave_the_error_whole(conn, dsn, lines):
+    jobs = Jobs()
+
+    @jobs.handler
+    def call(customer: dict):
+        json.loads("<html>")
+
+    make_kind(conn, "call", redact=["customer"], max_attempts=1)
+    job_id = enqueue(conn, "call", payload={"customer": {"visits": 0, "tiers": [0, 1]}})
+    drain(dsn, jobs)
+    expected = "JSONDecodeError: Expecting value: line 1 column 1 (char 0)"
+    assert record_of(lines, "job_dead").fields["error"] == expected
+    assert isinstance(record_of(lines, "job_dead").exc_info[1], json.JSONDecodeError)
+    assert rows(conn, "select last_error from mdm.aa_job where id = %s", job_id) == [{"last_error": expected}]
+
+
+def test_short_name_in_a_redacted_object_takes_the_exc_info(conn, dsn, lines):
+    jobs = Jobs()
+
+    @jobs.handler
+    def call(customer: dict):
+        quotes(customer["name"])
+
+    make_kind(conn, "call", redact=["customer"], max_attempts=1)
+    enqueue(conn, "call", payload={"customer": {"name": "李明"}})
+    drain(dsn, jobs)
+    assert "李明" not in logged(lines)
+
+
+@pytest.mark.parametrize("how", ["connection", "write"])
+def test_warning_of_the_server_is_logged_without_the_secret(conn, dsn, lines, how):
+    jobs = Jobs()
+
+    @jobs.handler
+    def call(ctx: Context, token: str):
+        (ctx.write if how == "write" else ctx.connection().execute)("select public.warn(%s)", [token])
+
+    conn.execute("""create function warn(t text) returns void language plpgsql
+        as $$ begin raise warning using message = 'odd ' || t, detail = t, hint = t; end $$""")
+    make_kind(conn, "call", redact=["token"])
+    enqueue(conn, "call", payload={"token": TOKEN})
+    drain(dsn, jobs)
+    assert "s3cret" not in logged(lines)
+    assert record_of(lines, "server_warning").fields["message"] == "odd [redacted]"
+
+
+def test_death_of_a_handlers_thread_is_logged_without_the_secret(conn, dsn, lines, monkeypatch):
+    monkeypatch.setattr(threading, "excepthook", logs.log_death)  # as the command does
+    jobs = Jobs()
+
+    @jobs.handler
+    def call(token: str):
+        thread = threading.Thread(target=quotes, args=[token])
+        thread.start()
+        thread.join()
+
+    make_kind(conn, "call", redact=["token"])
+    enqueue(conn, "call", payload={"token": TOKEN})
+    drain(dsn, jobs)
+    assert "s3cret" not in logged(lines)
+    assert record_of(lines, "thread_died").fields["traceback"].endswith("ValueError: refused [redacted]")
+
+
+def test_payload_that_arrives_after_a_search_is_hidden_too():
+    secrets = Secrets(["token"], [None, '{"token": "of the context"}'])
+    assert secrets.remove_from("a s3cret") == "a s3cret"
+    secrets.set_payload('{"token": "s3cret"}')
+    assert secrets.remove_from("a s3cret") == "a [redacted]"
+
+
+def test_secret_of_one_job_does_not_break_that_of_another():
+    parts = [Secrets(["token"], [json.dumps({"token": each})]) for each in ("Anna", "Anna Maria")]
+    assert Secrets.union(parts).remove_from("for Anna Maria") == "for [redacted]"

@@ -108,7 +108,7 @@ def test_text_without_a_value_is_unchanged_whatever_its_escapes(redact):
 @pytest.mark.parametrize(
     ("secrets", "text", "shown"),
     [
-        (["GHJK", 50], "got GHJK50.", "got [redacted]."),
+        (["GHJK", 500], "got GHJK500.", "got [redacted]."),
         (["ann@example.org"], "to=Ann%40Example.org&x=1", "to=[redacted]&x=1"),
         (["Zoë"], "Zo%C3%AB and Zo%C3%ABs", "[redacted] and Zo%C3%ABs"),
         (["G" * 40 + "+H"], f"key {'G' * 40}+H has expired", "key [redacted] has expired"),
@@ -177,3 +177,18 @@ def test_operator_sees_no_value_in_what_a_runner_stores(conn, dsn, connect):
     assert short["last_error"] == """ValueError: {"secret": "[redacted]"} {'secret': '[redacted]'} /?q=[redacted]"""
     assert short["traceback"].endswith(short["last_error"])
     assert (long["last_error"], long["traceback"]) == ('ValueError: {"secret": "[redacted]', "[redacted]")
+
+
+@pytest.mark.parametrize(
+    ("secrets", "expected"),
+    [
+        ([0, 1, "42"], "0 1 42 123 Wu 李明"),
+        ({"visits": 0, "house": {"number": "42"}}, "0 1 42 123 Wu 李明"),
+        ({"code": 123, "names": ["Wu", "李明"]}, "0 1 42 [redacted] [redacted] [redacted]"),
+        (42, "0 1 [redacted] 123 Wu 李明"),
+        ("1", "0 [redacted] 42 123 Wu 李明"),
+        ([{"Secret": 42, "visits": 1}], "0 1 [redacted] 123 Wu 李明"),
+    ],
+)
+def test_one_or_two_digits_are_a_secret_only_directly_under_a_redacted_key(redact, secrets, expected):
+    assert redact(secrets, ["0 1 42 123 Wu 李明"]) == [expected]
