@@ -12,7 +12,7 @@ from math import inf
 from typing import Any, Final
 
 from jobrunner.app import PROJECT_JOBS, Jobs, listed_names
-from jobrunner.celery import beat, inspection, internals, leftovers, messages
+from jobrunner.celery import beat, cancellation, inspection, internals, leftovers, messages
 from jobrunner.celery.backend import ATTACHED, Backend
 from jobrunner.celery.chords import Chords
 from jobrunner.celery.connections import Connections
@@ -212,6 +212,8 @@ class CeleryJobs(Jobs):
             send = partial(beat.send, app, self._connections, entry)
             settings = {"queue": beat.QUEUE, "priority": beat.PRIORITY, "description": f"Sends {entry.task}"}
             set_traits(self._add(entry.kind, send, settings, entry.schedule), Traits(joins_any_queue=True))
+        notices = self._add(cancellation.kind_of(namespace), self._report_cancellation, cancellation.SETTINGS)
+        set_traits(notices, Traits(joins_any_queue=True))
         application = Application(application_name(app, namespace), frozenset(self._celery_kinds))
         for name in application.kinds:
             set_traits(self._kinds[name], Traits(application=application))
@@ -223,6 +225,9 @@ class CeleryJobs(Jobs):
             event(logging.WARNING, "celery_cleanup_skipped", job_id=job.id)
             return None
         return self._executor.run(job, ctx)
+
+    def _report_cancellation(self, job: Job, ctx: Context) -> None:
+        self._executor.run(job, ctx, cancellation.read(job))
 
     def _add(self, name: str, call: Handler, settings: Mapping[str, Any], schedule: Schedule = None) -> CeleryKind:
         def celery_task(job: Job, ctx: Context) -> Any:

@@ -40,7 +40,7 @@ FATE_OF_ENQUEUE: Final = f"""
       else 'gone'
     end {ARGUMENTS}"""
 HAS_FIXED_SNAPSHOT: Final = f"select current_setting('transaction_isolation') <> 'read committed' {ARGUMENTS}"
-IS_CANCELLED: Final = f"select exists (select from mdm.get_job(a.job_id) j where j.status = 'failed') {ARGUMENTS}"
+GET_STATUS: Final = f"select (select j.status::text from mdm.get_job(a.job_id) j) {ARGUMENTS}"
 LOCATE: Final = f"select mdm.locate_celery_tasks(a.names)::text {ARGUMENTS}"
 INSPECT: Final = f"select mdm.inspect_celery(a.name, a.options)::text {ARGUMENTS}"
 GET_REVOCATIONS: Final = f"select mdm.get_celery_revocations(a.names, a.tenant_id) ->> 'value' {ARGUMENTS}"
@@ -127,9 +127,9 @@ class Database:
 
     def put(
         self, name: str, content: bytes, seconds: float | None, tenant_id: str | None, *, is_final: bool = False
-    ) -> None:
-        """Store a value for this long, unless the name has a final one."""
-        self._write(PUT_VALUE, **new_value(name, content, seconds, is_final=is_final), tenant_id=tenant_id)
+    ) -> bool:
+        """Store a value for this long. Returns False if the name has a final one."""
+        return any(self._write(PUT_VALUE, **new_value(name, content, seconds, is_final=is_final), tenant_id=tenant_id))
 
     def add_part(self, name: str, key: str, part: Part, seconds: float | None, tenant_id: str | None) -> None:
         """Add or replace a part of a value."""
@@ -173,9 +173,9 @@ class Database:
             return own
         return tenants
 
-    def is_cancelled(self, job: Job) -> bool:
-        """Return whether an operator has cancelled a job."""
-        return bool(self._read(IS_CANCELLED, job_id=job.id)[0])
+    def status_of(self, job_id: int) -> str | None:
+        """Return a job's status, which is `failed` if it has been cancelled, or None if it has been deleted."""
+        return next(iter(self._write(GET_STATUS, job_id=job_id)), None)  # a standby may lag
 
     def fate_of_enqueue(self, job_id: int, xid: str, tenant_id: str | None) -> str | None:
         """Return whether a job's enqueue is `open` or `committed`, or the job is `gone` or `hidden` by its tenant."""

@@ -15,7 +15,7 @@ from typing import Any
 
 from celery import signals
 
-from jobrunner.celery import beat, internals, interrupts, support
+from jobrunner.celery import beat, cancellation, internals, interrupts, support
 from jobrunner.celery.connections import Connections
 from jobrunner.celery.routing import OTHER_QUEUES, place_of_queue
 from jobrunner.celery.task_logs import name_task_lines
@@ -69,6 +69,8 @@ class Process:
 
     def place_of_queue(self, queue: str) -> QueuePlace:
         """The sending of periodic tasks keeps its priority, even if all queues have RabbitMQ's."""
+        if queue == cancellation.QUEUE:  # a turn of its own would cost a runner of one queue a statement for each claim
+            queue = next(iter(self._celerys_queues), self._app.conf.task_default_queue)
         return QueuePlace(queue) if queue == beat.QUEUE else place_of_queue(self._app, queue, self._celerys_queues)
 
     # -- the lifecycle
@@ -142,7 +144,7 @@ class Process:
     def _compare_queues(self, handlers: Mapping[str, Handler], given: Sequence[str]) -> None:
         """Name the queues in which this runner differs from `celery worker` with the same option."""
         of_tasks = {queue_of(each) for each in handlers.values() if traits_of(each).lifecycle is self}
-        served = set(given) or of_tasks - {beat.QUEUE}
+        served = set(given) or of_tasks - {beat.QUEUE, cancellation.QUEUE}
         expected = set(self._celerys_queues)
         if extra := served - expected:
             native = {queue_of(each) for each in handlers.values()} - of_tasks

@@ -12,8 +12,9 @@ from typing import Any, Final
 from celery import states
 from celery.exceptions import Ignore, Reject, TaskPredicate
 
-from jobrunner.celery import messages, task_secrets
+from jobrunner.celery import cancellation, internals, messages, task_secrets
 from jobrunner.celery.backend import forget_failures
+from jobrunner.celery.cancellation import Notice
 from jobrunner.celery.chords import Chords
 from jobrunner.celery.connections import is_outage
 from jobrunner.celery.control import find_revocation
@@ -57,10 +58,11 @@ class Executor:
         self.chords = chords
         watch_loggers(*task_secrets.LOGGERS)
 
-    def run(self, job: Job, ctx: Context) -> Any:
-        """Returns the task's result, for middleware."""
+    def run(self, job: Job, ctx: Context, notice: Notice | None = None) -> Any:
+        """Returns the task's result, for middleware. With a notice, the task is revoked instead."""
         ctx.raise_if_cancelled()
-        run = Run(job, ctx, messages.load(job.payload), functools.cache(lambda: self.database.sender_tenants(job)))
+        message = notice.message if notice else messages.load(job.payload)
+        run = Run(job, ctx, message, functools.cache(lambda: self.database.sender_tenants(job)))
         if isinstance(ctx, InlineAttempt):
             run.test_transaction = ctx.caller._get_transaction()
         else:
@@ -71,14 +73,30 @@ class Executor:
                 return None
             if journal.record.state == State.FAILED:
                 raise PermanentError(journal.record.error)
-            if run.message.task not in self.app.tasks:
+            if notice and not self._is_to_report(notice, run, journal):
+                return None
+            if notice and message.task not in self.app.tasks:
+                return self.app.backend.mark_as_revoked(message.id, "revoked")
+            if message.task not in self.app.tasks:
                 error = clean(f"this runner has no task {run.message.task}: import its module, then replay")
                 fail_unknown(self.app, run.message)
                 journal.save(State.FAILED, error=error, message=None)
                 raise PermanentError(error)
             attempt = _Attempt(self, run, journal)
             with observed_by(attempt):
-                return attempt.perform()
+                return attempt.perform(notice)
+
+    def _is_to_report(self, notice: Notice, run: Run, journal: Journal) -> bool:
+        """False if the task has been replayed, had ended before its job did, or was reported by its own runner."""
+        backend = self.app.tasks.get(run.message.task, self.app).backend
+        if self.database.status_of(notice.job_id) not in ("failed", None):
+            return False
+        with suppress(NotImplementedError):
+            if backend.get_state(run.message.id) in (states.SUCCESS, states.FAILURE):
+                return False
+        if notice.lease_no is None or journal.ran_before:
+            return True
+        return cancellation.take_report(self.database, notice.job_id, notice.lease_no, run.tenant_id)
 
 
 class _Attempt:
@@ -102,7 +120,7 @@ class _Attempt:
         self._is_revoked = False
         self._rate_limited: RateLimited | None = None
 
-    def perform(self) -> Any:
+    def perform(self, notice: Notice | None) -> Any:
         record = self._journal.record
         seconds = self._run.message.seconds_until_due()
         if record.message and record.recoveries != self._job.recoveries and seconds > 1:
@@ -110,6 +128,9 @@ class _Attempt:
         is_redelivered = record.is_redelivered or record.state == State.STARTED or self._job.recoveries > 0
         self._delivery = Delivery(self._executor.app, self._run.message, is_redelivered=is_redelivered)
         self._run.followers = self._delivery.followers
+        if notice:
+            signal = None if notice.lease_no is None else internals.signal_number(None)
+            return self._conclude(self._delivery.revoke(signal))
         if secrets := secrets_of(self._run.ctx):
             task_secrets.note_calls(secrets, self._job, *self._delivery.calls())
         return self._conclude(self._deliver())
@@ -187,7 +208,9 @@ class _Attempt:
             return delivery.time_out()
         if watch.signal is not None and watch.reason is not Reason.CANCELLED:
             return delivery.revoke(watch.signal)
-        if self._database.is_cancelled(self._job):
+        job = self._job
+        is_cancelled = self._database.status_of(job.id) == "failed"
+        if is_cancelled and cancellation.take_report(self._database, job.id, job.lease_no, self._run.tenant_id):
             self._journal.has_lease = False
             delivery.cancel()
         delivery.abandon()  # the job's next attempt decides
