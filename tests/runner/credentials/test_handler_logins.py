@@ -1,6 +1,7 @@
 """When a handler's own login is refused, the runner's login decides whose fault that is."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import make_dataclass
 from functools import partial
 
@@ -25,6 +26,18 @@ from runnerkit import eventually, serving
 pytestmark = pytest.mark.slow
 
 
+class Pg8000(pg8000.dbapi.Connection):
+    """pg8000 leaves its socket's file to the garbage collector, whose warning would fail a later test."""
+
+    def close(self):
+        file = self._sock
+        try:
+            super().close()
+        finally:
+            with suppress(OSError):
+                file.close()
+
+
 def error_of(call):
     with pytest.raises(Exception) as raised:
         call()
@@ -42,7 +55,7 @@ def test_refusal_is_recognized_with_every_driver(login):
     for call in (
         lambda: psycopg.connect(login.dsn, **wrong),
         lambda: psycopg2.connect(login.dsn, **wrong),
-        lambda: pg8000.dbapi.connect(unix_sock=f"{where['host']}/.s.PGSQL.{where['port']}", **wrong),
+        lambda: Pg8000(unix_sock=f"{where['host']}/.s.PGSQL.{where['port']}", **wrong),
         lambda: asyncio.run(asyncpg.connect(host=where["host"], port=where["port"], **wrong)),
         pooled,
     ):
@@ -52,7 +65,7 @@ def test_refusal_is_recognized_with_every_driver(login):
 
 
 def test_refusal_is_recognized_if_pg8000_then_fails_to_close(login):
-    class Late(pg8000.dbapi.Connection):
+    class Late(Pg8000):
         def close(self):
             self._sock.read()  # until the server has closed its end
             super().close()
