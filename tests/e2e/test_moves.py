@@ -15,7 +15,7 @@ from factories.jobs import call, claim, enqueue, ids, make_kind, refused, status
 from installed import program, try_install
 from jobrunner import Jobs, schema
 from runnerkit import drain, options, run
-from servers.cluster import OPTIONS, debian_server, unrelated_server
+from servers.cluster import OPTIONS, unrelated_server
 
 NOOP = {"noop": lambda job, ctx: None}
 LOADED = "database mdm was loaded from another server"
@@ -57,7 +57,7 @@ def backup(server):
 
 @contextmanager
 def upgraded(old):
-    """Run pg_upgrade into a server of the version under test."""
+    """Run pg_upgrade into a new server."""
     with unrelated_server() as new:
         subprocess.run([program(new, "psql"), "-Xqc", "drop database mdm", new.dsn("postgres")], check=True)
         for server in (old, new):
@@ -163,7 +163,7 @@ def test_failover_needs_no_decision(connect):
 
 
 def test_upgrade_between_two_restores_needs_no_decision_with_maintenance_alone(connect):
-    with debian_server() as old:
+    with unrelated_server() as old:
         schema.migrate(old.dsn(), engine_only=True)
         serve(connect(dsn=old.dsn()))
         restore_in_place(old, backup(old))
