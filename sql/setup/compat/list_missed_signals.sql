@@ -4,13 +4,12 @@ do $$
 declare
   v_list text;
 begin
-  select string_agg(
-    format(E'job %s, sent at %s:\n  select mdm.put_signal(%L, s.value, %L) from mdm.get_signal(%L, %L) s;', m.job_id,
-      date_trunc('second', m.sent_at), m.signal, jsonb_build_object('job_id', m.job_id), m.key, m.tenant_id),
-    E'\n' order by m.job_id, m.key)
+  select string_agg(m.entry, E'\n' order by m.job_id, m.entry)
   into v_list
   from (
-    select distinct w.job_id, i.signal, g.key, g.tenant_id, g.sent_at
+    select distinct w.job_id,
+      format(E'job %s, sent at %s:\n  select mdm.put_signal(%L, s.value, %L) from mdm.get_signal(%L, %L) s;', w.job_id,
+        date_trunc('second', g.sent_at), i.signal, jsonb_build_object('job_id', w.job_id), g.key, g.tenant_id) as entry
     from mdm.aa_job_wait w
     cross join lateral mdm._plain_items(w) i
     join mdm.aa_job_signal g on g.key = i.own_key and g.tenant_id is not distinct from i.tenant_id
