@@ -19,7 +19,8 @@ as $$
     from named k
     cross join lateral jsonb_each_text(k.tenant_max_running) m
     union all
-    select o.id, r.key, null, round((r.value ->> 'rps')::numeric, 9)::float8, mdm._own_burst(r.value, k.burst_per_tenant)
+    select o.id, r.key, null, round((r.value ->> 'rps')::numeric, 9)::float8,
+      mdm._own_burst(r.value, k.burst_per_tenant)
     from mdm.aa_tenant o
     cross join lateral jsonb_each(
       case when jsonb_typeof(o.metadata -> 'rate_limit') = 'object' then o.metadata -> 'rate_limit' else '{}' end) r
