@@ -14,6 +14,7 @@ from factories.jobs import make_kind, value
 from jobrunner import Jobs, UncommittedJobWarning
 from jobrunner.testing import call, eager, run_due
 from orms import IS_SQLALCHEMY_1, url_of
+from runnerkit import drain
 
 customer = ContextVar("customer", default="nobody")
 lends_connection = pytest.mark.skipif(IS_SQLALCHEMY_1, reason="ctx.connection() needs a session on psycopg 3")
@@ -308,3 +309,52 @@ def test_session_does_not_disturb_the_writes_of_ctx(bank, conn, commits):
             bank.db.session.commit()
 
     assert points_after(bank, conn, grant) == 10
+
+
+@pytest.fixture(params=["runner", "run_due"])
+def run_grant(request, bank, conn, dsn):
+    """Run a handler as far as it gets, and return its status."""
+
+    def run(handler):
+        job_id = bank.jobs.handler("grant")(handler).enqueue()
+        bank.db.session.commit()
+        if request.param == "runner":
+            drain(dsn, dict(bank.jobs))
+        else:
+            run_due(bank.db.session, bank.jobs, raise_errors=False)
+            bank.db.session.commit()
+        return bank.jobs.status(conn, job_id)
+
+    return run
+
+
+def test_step_whose_change_a_wait_would_lose_stops_the_job(bank, run_grant):
+    def grant(ctx):
+        ctx.step("read", lambda: bank.load().points)
+        ctx.step("grant", lambda: setattr(bank.load(), "points", 10))
+        ctx.sleep("embargo", 0)
+
+    assert "A replay runs 'grant' again" in run_grant(grant).last_error
+
+
+@lends_connection
+def test_steps_that_read_or_are_committed_run_once(bank, conn, run_grant):
+    def add(points):
+        bank.load().points += points
+        bank.db.session.flush()
+
+    def add_in_chunk(ctx):
+        bank.load()
+        with ctx.chunk() as chunk:
+            chunk.connection.execute("update account set points = points + 100")
+
+    def grant(ctx):
+        ctx.step("itself", lambda: (add(1), bank.db.session.commit()))
+        ctx.step("later", lambda: add(10))
+        bank.db.session.commit()
+        ctx.step("read", lambda: bank.load().points)
+        ctx.step("chunk", lambda: add_in_chunk(ctx))
+        ctx.sleep("embargo", 0)
+
+    assert run_grant(grant).status == "done"
+    assert value(conn, "select points from account") == 111

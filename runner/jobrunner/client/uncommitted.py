@@ -32,14 +32,14 @@ class _Watcher:
         listen(session, "after_transaction_end", self._ended)
 
     def _committed(self, session: Any) -> None:
-        transaction = _innermost(session)
+        transaction = innermost(session)
         enqueues = self.enqueues.pop(transaction, set())
         if transaction.nested:
-            self.enqueues.setdefault(_enclosing(transaction), set()).update(enqueues)
+            self.enqueues.setdefault(enclosing(transaction), set()).update(enqueues)
 
     def _rolled_back(self, session: Any) -> None:
         if session.in_nested_transaction():
-            self.enqueues.pop(_innermost(session), None)
+            self.enqueues.pop(innermost(session), None)
         else:
             self.enqueues.clear()
 
@@ -65,7 +65,7 @@ def expect_commit(transaction: Any, result: Any, site: CallSite, what: str) -> N
     if INFO_KEY not in session.info:
         session.info[INFO_KEY] = _Watcher(session)
     enqueue = _Enqueue(site, what, connection.get_transaction())
-    session.info[INFO_KEY].enqueues.setdefault(_innermost(session), set()).add(enqueue)
+    session.info[INFO_KEY].enqueues.setdefault(innermost(session), set()).add(enqueue)
 
 
 def expect_no_commit(transaction: Any) -> None:
@@ -85,11 +85,12 @@ def _session_of(transaction: Any) -> Any:
     return session if isinstance(session, sys.modules["sqlalchemy.orm"].Session) else None
 
 
-def _innermost(session: Any) -> Any:
+def innermost(session: Any) -> Any:
+    """Return the savepoint or transaction that takes the session's next write."""
     return session.get_nested_transaction() or session.get_transaction()
 
 
-def _enclosing(savepoint: Any) -> Any:
+def enclosing(savepoint: Any) -> Any:
     """Return the savepoint or transaction around this one. A flush puts a level of its own in between."""
     outer = savepoint.parent
     while outer.parent is not None and not outer.nested:

@@ -68,7 +68,9 @@ class Workflows:
             ctx.sleep("embargo", 0)
 
         stopped = self.start(workflow)
-        assert "step 'order' wrote or locked rows inside atomic(), and wait 'embargo' ended" in stopped.last_error
+        assert (
+            "'order' wrote or locked rows inside atomic() or an open session, and wait 'embargo'" in stopped.last_error
+        )
         is_repaired.append(True)
         assert (self.go_on("replay_job").status, items()) == ("done", ["tea", "milk"])
 

@@ -1,0 +1,388 @@
+"""A step whose rows a SQLAlchemy session loses stops its job for a repair, and no other step does."""
+
+import asyncio
+import gc
+import threading
+import weakref
+from contextlib import suppress
+from functools import partial
+
+import pytest
+from sqlalchemy import Column, Integer, Text, create_engine, func, select, text
+from sqlalchemy.exc import DBAPIError, IntegrityError
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session, declarative_base
+from sqlalchemy.pool import NullPool
+
+from factories.jobs import call, enqueue, make_kind, value
+from jobrunner.execution.workflows import sessions
+from jobrunner.worker.run.context import JobContext
+from orms import IS_SQLALCHEMY_1, engine_of, url_of
+
+KIND = "ship"
+STOPPED = "Contradiction: step 'invoice' wrote or locked rows inside atomic() or an open session"
+Base = declarative_base()
+
+
+class Invoice(Base):
+    __tablename__ = "invoice"
+    id = Column(Integer, primary_key=True)
+    total = Column(Integer)
+    note = Column(Text)
+
+
+@pytest.fixture
+def job_id(conn):
+    conn.execute("""
+        create table invoice (id serial primary key, total int unique, note text);
+        insert into invoice (total) values (1);
+        create function book() returns int language sql as 'insert into invoice (total) values (2) returning id'""")
+    make_kind(conn, KIND, base_delay="1 hour")
+    return enqueue(conn, KIND)
+
+
+@pytest.fixture
+def engine(dsn):
+    return engine_of(dsn)
+
+
+def totals(conn):
+    return value(conn, "select array_agg(total order by total) from invoice")
+
+
+def marks(conn):
+    return value(conn, "select count(*) from mdm.aa_job_step where name ^@ 'django.uncommitted '")
+
+
+def add(session):
+    session.add(Invoice(total=2))
+
+
+def add_and_flush(session):
+    add(session)
+    session.flush()
+
+
+def add_in_savepoint(session):
+    with session.begin_nested():
+        add(session)
+
+
+def add_duplicate(session):
+    with suppress(IntegrityError), session.begin_nested():
+        session.add(Invoice(total=1))
+
+
+def book_and_add_duplicate(session):
+    session.execute(text("select book()"))
+    add_duplicate(session)
+
+
+def fail_in_savepoint(session):
+    with suppress(DBAPIError), session.begin_nested():
+        session.execute(text("select book()"))
+        session.execute(text("select 1 / 0"))
+
+
+WRITES = {
+    "add": add,
+    "flush": add_and_flush,
+    "savepoint": add_in_savepoint,
+    "before a savepoint": book_and_add_duplicate,
+    "change": lambda session: setattr(session.get(Invoice, 1), "total", 2),
+    "delete": lambda session: session.delete(session.get(Invoice, 1)),
+    "connection": lambda session: session.connection().exec_driver_sql("insert into invoice (total) values (2)"),
+    "function": lambda session: session.execute(select(func.book())),
+    "with": lambda session: session.execute(text("with d as (delete from invoice returning 1) select * from d")),
+    "table": lambda session: session.execute(text("create table receipt ()")),
+}
+HARMLESS = {
+    "nothing": lambda session: None,
+    "get": lambda session: session.get(Invoice, 1),
+    "autoflush": lambda session: session.query(Invoice).count(),
+    "with": lambda session: session.execute(text("WITH i AS (select * from invoice) select * from i")),
+    "comment": lambda session: session.execute(text("/* report */ select 1")),
+    "lock": lambda session: session.execute(text("select * from invoice for update")),
+    "unchanged": lambda session: setattr(session.get(Invoice, 1), "total", 1),
+    "duplicate": add_duplicate,
+    "failed savepoint": fail_in_savepoint,
+}
+BEFORE = {
+    "new": lambda session: None,
+    "read": lambda session: session.execute(text("select 1")),
+    "written": lambda session: session.execute(text("insert into invoice (total) values (7)")),
+    "pending": lambda session: session.add(Invoice(total=7)),
+    "changed": lambda session: setattr(session.get(Invoice, 1), "note", "seen"),
+}
+
+
+def apply(session, function):
+    function(session)
+
+
+def step(ctx, session, function, name="invoice"):
+    return ctx.step(name, partial(apply, session, function))
+
+
+@pytest.mark.parametrize("before", BEFORE)
+def test_wait_stops_after_exactly_the_steps_that_wrote(run, conn, engine, before):
+    def handler(job, ctx):
+        for name, function in [*WRITES.items(), *((f"harmless {name}", each) for name, each in HARMLESS.items())]:
+            with Session(engine) as session:
+                BEFORE[before](session)
+                step(ctx, session, function, name)
+        ctx.sleep("embargo", 0)
+
+    assert run(handler).last_error.startswith("Contradiction: step 'add' wrote")
+    kept = value(conn, "select array_agg(name) from mdm.aa_job_step where mdm._is_handler_step(name)")
+    assert set(kept) == {f"harmless {name}" for name in HARMLESS}
+
+
+def test_retry_stops_at_a_lost_step_and_the_replay_repeats_it(run, conn, engine, job_id):
+    failures = [ConnectionError()]
+
+    def handler(job, ctx):
+        with Session(engine) as session, session.begin():
+            step(ctx, session, add)
+            if failures:
+                raise failures.pop()
+
+    assert run(handler).status == "pending"
+    call(conn, "run_job_now", job_id=job_id)
+    assert run(handler).last_error.startswith(STOPPED)
+    call(conn, "replay_job", job_id=job_id)
+    assert run(handler).status == "done"
+    assert totals(conn) == [1, 2]
+
+
+def commit_in_step(ctx, engine):
+    with Session(engine) as session:
+        step(ctx, session, lambda session: (add(session), session.commit()))
+
+
+def commit_later(ctx, engine):
+    with Session(engine) as session, session.begin():
+        step(ctx, session, add)
+
+
+def commit_after_savepoint(ctx, engine):
+    with Session(engine) as session, session.begin():
+        with session.begin_nested():
+            step(ctx, session, add)
+        add_duplicate(session)
+
+
+def commit_in_outer_step(ctx, engine):
+    ctx.step("outer", lambda: commit_later(ctx, engine))
+
+
+def commit_the_connection(ctx, engine):
+    with engine.begin() as connection, Session(connection) as session:
+        step(ctx, session, add_and_flush)
+
+
+def autocommit(ctx, engine):
+    with Session(engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
+        step(ctx, session, add_and_flush)
+
+
+def autocommit_later(ctx, engine):
+    with Session(engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
+        step(ctx, session, add)
+        session.flush()
+
+
+def set_isolation(ctx, engine):
+    with Session(engine) as session, session.begin():
+        session.connection()
+        step(ctx, session, lambda each: (each.execute(text("set transaction isolation level serializable")), add(each)))
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        commit_in_step,
+        commit_later,
+        commit_after_savepoint,
+        commit_in_outer_step,
+        commit_the_connection,
+        autocommit,
+        autocommit_later,
+        set_isolation,
+    ],
+)
+def test_committed_step_runs_once_through_a_wait(run, conn, engine, work):
+    def handler(job, ctx):
+        work(ctx, engine)
+        ctx.sleep("embargo", 0)
+
+    assert run(handler).status == "done"
+    assert totals(conn) == [1, 2]
+    assert marks(conn) == 0
+
+
+def roll_back_savepoint(ctx, engine):
+    with Session(engine) as session, session.begin():
+        savepoint = session.begin_nested()
+        step(ctx, session, add_and_flush)
+        savepoint.rollback()
+
+
+def commit_only_savepoint(ctx, engine):
+    with Session(engine) as session, session.begin_nested():
+        step(ctx, session, add)
+
+
+def commit_after_rollback(ctx, engine):
+    with Session(engine) as session:
+        step(ctx, session, add)
+        session.rollback()
+        session.commit()
+
+
+def roll_back_the_connection(ctx, engine):
+    with engine.connect() as connection:
+        transaction = connection.begin()
+        with Session(connection) as session:
+            step(ctx, session, add_and_flush)
+        transaction.rollback()
+        connection.begin().commit()
+
+
+def swallow_an_error(ctx, engine):
+    def write(session):
+        session.execute(text("insert into invoice (total) values (2)"))
+        with suppress(DBAPIError):
+            session.execute(text("select 1 / 0"))
+
+    with Session(engine) as session:
+        step(ctx, session, write)
+
+
+def use_another_database(ctx, engine):
+    other = create_engine("sqlite://")
+    Base.metadata.create_all(other)
+    with Session(other) as session:
+        step(ctx, session, HARMLESS["with"], "read")
+        step(ctx, session, add_and_flush)
+    other.dispose()
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        roll_back_savepoint,
+        commit_only_savepoint,
+        commit_after_rollback,
+        roll_back_the_connection,
+        swallow_an_error,
+        use_another_database,
+    ],
+)
+def test_wait_stops_after_rows_were_lost(run, conn, engine, work):
+    def handler(job, ctx):
+        work(ctx, engine)
+        ctx.sleep("embargo", 0)
+
+    assert run(handler).last_error.startswith(STOPPED)
+    assert totals(conn) == [1]
+
+
+def test_step_with_its_own_transaction_asks_the_server_nothing(run, engine, monkeypatch):
+    asked = []
+    monkeypatch.setattr(sessions, "_count_writes", asked.append)
+
+    def book():
+        with Session(engine) as session, session.begin():
+            session.get(Invoice, 1)
+            add(session)
+
+    assert run(lambda job, ctx: ctx.step("invoice", book)).status == "done"
+    assert asked == []
+
+
+@pytest.mark.parametrize("in_step", [False, True])
+def test_unclosed_sessions_are_not_kept_alive(run, dsn, in_step):
+    engine = create_engine(url_of(dsn), pool_size=1, max_overflow=0, pool_timeout=1)
+    alive = weakref.WeakSet()
+
+    def read():
+        session = Session(engine)
+        alive.add(session)
+        session.execute(text("select 1"))
+
+    def read_often():
+        for _ in range(3):
+            read()
+            gc.collect()
+        return len(alive)
+
+    status = run(lambda job, ctx: ctx.step("read", read_often) if in_step else read_often())
+    engine.dispose()
+    assert (status.status, status.result) == ("done", 0)
+
+
+@pytest.fixture(params=["asyncpg"] if IS_SQLALCHEMY_1 else ["asyncpg", "psycopg"])
+def async_engine(request, dsn):
+    return create_async_engine(url_of(dsn, request.param), poolclass=NullPool)
+
+
+def test_async_wait_stops_after_exactly_the_steps_that_wrote(run, conn, async_engine):
+    async def handler(job, ctx):
+        for name, function in [*WRITES.items(), *((f"harmless {name}", each) for name, each in HARMLESS.items())]:
+            async with AsyncSession(async_engine) as session:
+                await session.run_sync(BEFORE["written"])
+                await ctx.step(name, partial(session.run_sync, apply, function))
+        await ctx.sleep("embargo", 0)
+
+    assert run(handler).last_error.startswith("Contradiction: step 'add' wrote")
+    kept = value(conn, "select array_agg(name) from mdm.aa_job_step where mdm._is_handler_step(name)")
+    assert set(kept) == {f"harmless {name}" for name in HARMLESS}
+
+
+def test_async_commit_removes_the_marks_without_blocking_the_loop(run, conn, async_engine, monkeypatch):
+    monkeypatch.delattr(JobContext, "_forget_steps")
+
+    async def book(ctx, total):
+        async with AsyncSession(async_engine) as session, session.begin():
+            await ctx.step(f"invoice {total}", lambda: session.add(Invoice(total=total)))
+
+    async def handler(job, ctx):
+        await asyncio.gather(*(book(ctx, total) for total in (2, 3, 4)))
+        await ctx.sleep("embargo", 0)
+
+    assert run(handler).status == "done"
+    assert totals(conn) == [1, 2, 3, 4]
+    assert marks(conn) == 0
+
+
+def test_step_is_not_blamed_for_the_session_of_another_task(run, async_engine):
+    async def handler(job, ctx):
+        has_added = asyncio.Event()
+        calling = asyncio.ensure_future(ctx.step("call", has_added.wait))
+        async with AsyncSession(async_engine) as session:
+            await asyncio.sleep(0)
+            add(session)
+            has_added.set()
+            await calling
+        await ctx.sleep("embargo", 0)
+
+    assert run(handler).status == "done"
+
+
+def test_plain_session_in_a_thread_of_an_async_handler_is_asked_in_a_thread(run, engine, monkeypatch):
+    count_writes = sessions._count_writes
+    threads = []
+    monkeypatch.setattr(
+        sessions, "_count_writes", lambda each: threads.append(threading.get_ident()) or count_writes(each)
+    )
+
+    async def handler(job, ctx):
+        with Session(engine) as session:
+            await asyncio.to_thread(BEFORE["written"], session)
+            await ctx.step("invoice", lambda: asyncio.to_thread(add_and_flush, session))
+        assert threading.get_ident() not in threads
+        await ctx.sleep("embargo", 0)
+
+    assert run(handler).last_error.startswith(STOPPED)
+    assert len(threads) == 2
