@@ -13,6 +13,7 @@ CENTRAL_MARK: Final = b"PK\1\2"
 END_MARK: Final = b"PK\5\6"
 ZIP64_SIZE: Final = 0xFFFFFFFF  # the real size is in the extra field
 HAS_DESCRIPTOR: Final = 0x8  # the sizes follow the data
+HAS_UTF8_NAME: Final = 0x800
 PIECE_BYTES: Final = 64 << 10
 
 
@@ -21,8 +22,12 @@ class Member(NamedTuple):
 
     file: IO[bytes]
     info: ZipInfo
-    name: bytes
     start: int
+
+    @property
+    def name(self) -> bytes:
+        """Its name in the directory. Those in local headers can overlap, and add up to far more than the file."""
+        return self.info.orig_filename.encode("utf-8" if self.info.flag_bits & HAS_UTF8_NAME else "cp437")
 
     def packed(self) -> Iterator[bytes]:
         return read_range(self.file, self.start, self.info.compress_size)

@@ -98,6 +98,7 @@ FORMS = {
     "throughout": zip64_throughout,
     "only the end": zip64_end_only,
     "only the directory": zip64_directory_only,
+    "streamed, and meant to be split": lambda member: b"PK\7\x08" + zipped(member, file=Pipe),
     "bzip2": lambda member: zip64(member, method=zipfile.ZIP_BZIP2),
     "among others": lambda member: zip64(b"", HARMLESS, member, HARMLESS),
     "inside a deflated member": lambda member: zipped(zip64(member)),
@@ -136,6 +137,19 @@ def test_encrypted_zip64_member_is_refused(clamd):
 def test_archive_that_is_cut_off_is_refused(clamd):
     with pytest.raises(ScanRefused, match="incomplete ZIP file"):
         scan(clamd, zipped(INFECTED)[:-30])
+
+
+@pytest.mark.parametrize("wrap", [bytes, zipped])
+@pytest.mark.parametrize("start", [b"PK", b"PK001;Saw;", b"PK\7\x08"])
+def test_file_that_only_begins_like_an_archive_stays_clean(clamd, start, wrap):
+    assert scan(clamd, wrap(start + HARMLESS)) is None
+
+
+def test_overlapping_names_do_not_multiply_what_is_scanned():
+    archive = bytearray(zip64(*[b"x"] * 1000))
+    for info in zipfile.ZipFile(io.BytesIO(archive)).infolist():
+        struct.pack_into("<H", archive, info.header_offset + 26, 0xFFFF)
+    assert 0 < sum(map(len, parts_of(archive))) < len(archive)
 
 
 def test_archive_that_zipfile_rejects_is_refused_only_if_clamd_cannot_read_it(clamd):
