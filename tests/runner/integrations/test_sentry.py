@@ -38,10 +38,23 @@ def events_of(request, dsn, tmp_path):
     return run
 
 
+SCRUBBER = """
+def scrub(event, hint):
+    for error in event["exception"]["values"]:
+        for frame in error["stacktrace"]["frames"]:
+            frame["vars"].pop("password", None)
+    if job := event.get("extra", {}).get("celery-job"):
+        job["kwargs"].pop("password", None)
+    return event
+
+sentry_sdk.init(before_send=scrub)
+"""
+
+
 def recipes():
     page = blocks(ROOT / "docs" / "write-jobs" / "middleware.md")
     hook, logging = (each.text for each in page if "sentry_sdk.init" in each.text)
-    return {"hook": hook, "logging": logging, "none": "sentry_sdk.init()"}
+    return {"hook": hook, "logging": logging, "none": "sentry_sdk.init()", "own scrubber": SCRUBBER}
 
 
 def errors_in(events):
@@ -54,6 +67,7 @@ def errors_in(events):
         ("logging", [*NATIVE, "bulk_item", "threaded", "celery", "django"]),
         ("hook", [*NATIVE, "threaded", "celery"]),
         ("none", ["threaded", "celery"]),
+        ("own scrubber", ["threaded", "celery"]),
     ],
 )
 def test_errors_are_reported_without_redacted_values(events_of, recipe, sorts):
