@@ -24,7 +24,7 @@ from typing import Final
 
 from jobrunner.errors import JobrunnerError, StuckError
 from jobrunner.lifespan import GetLoop, Hook, HookEnded
-from jobrunner.logs import event, shared_event
+from jobrunner.logs import event, without_running_secrets
 from jobrunner.platforms import ALARM, IS_UNIX, SIGHUP, signal_main_thread
 
 SLOW_SECONDS: Final = 5.0  # a hook that takes longer to open or close is named in the log
@@ -210,7 +210,9 @@ def _watching(hook: Hook, verb: str, check: Callable[[], None] = lambda: None) -
 
 def _log_failure(error: JobrunnerError) -> None:
     trace = "".join(traceback.format_exception(error.__cause__)).rstrip() if error.__cause__ else None
-    shared_event(logging.ERROR, "lifespan_failed", exc_info=error.__cause__, error=str(error), traceback=trace)
+    fields = without_running_secrets(exc_info=error.__cause__, error=str(error), traceback=trace)
+    error.args = (fields["error"],)  # the runner's last line repeats it, when the jobs and their secrets are gone
+    event(logging.ERROR, "lifespan_failed", **fields)
 
 
 def _is_main_thread() -> bool:

@@ -1,5 +1,6 @@
 """No log record shows a value that its job's kind redacts, wherever the job has got it from."""
 
+import asyncio
 import json
 import threading
 from contextlib import suppress
@@ -11,6 +12,7 @@ import pytest
 
 from factories.jobs import enqueue, make_kind, rows
 from jobrunner import Context, Jobs, RateLimited, Signal, Snooze, logs
+from jobrunner.errors import JobrunnerError
 from jobrunner.util.secret_values import Secrets
 from runnerkit import drain, logged
 
@@ -304,6 +306,36 @@ def test_death_of_a_handlers_thread_is_logged_without_the_secret(conn, dsn, line
     drain(dsn, jobs)
     assert "s3cret" not in logged(lines)
     assert record_of(lines, "thread_died").fields["traceback"].endswith("ValueError: refused [redacted]")
+
+
+def test_end_of_a_lifespan_hook_is_reported_without_the_secret(conn, dsn, lines):
+    jobs = Jobs()
+    tokens = asyncio.Queue()
+    closed = asyncio.Event()
+
+    async def send():
+        quotes(await tokens.get())
+
+    @jobs.lifespan
+    async def client():
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(send())
+                yield
+        finally:
+            closed.set()
+
+    @jobs.handler
+    async def call(token: str):
+        tokens.put_nowait(token)
+        await closed.wait()
+
+    make_kind(conn, "call", redact=["token"])
+    enqueue(conn, "call", payload={"token": TOKEN})
+    with pytest.raises(JobrunnerError, match=r"ValueError: refused \[redacted\]$"):
+        drain(dsn, jobs)
+    assert "s3cret" not in logged(lines)
+    assert record_of(lines, "lifespan_failed").fields["error"].endswith("ValueError: refused [redacted]")
 
 
 def test_payload_that_arrives_after_a_search_is_hidden_too():
