@@ -37,6 +37,8 @@ class Deadlines:
         self._judge_at: float | None = None
 
     def check(self) -> Kill | None:
+        if self._child.started and self._child.started.is_spared:
+            return None
         heard_at = self._child.heard_at
         running = self._child.scoreboard.running()
         stuck = {job for job in running if job.deadline + max(self._grace_seconds, job.cleanup_seconds) < heard_at}

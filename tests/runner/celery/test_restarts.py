@@ -81,6 +81,19 @@ def test_cancelled_task_in_a_blocking_call_does_not_get_its_neighbour_killed(sit
         assert not runner.events("process_killed")
 
 
+def test_cancelled_task_that_holds_the_gil_does_not_get_its_neighbour_killed(site, conn, tmp_path):
+    site.send(f"hold.delay({str(tmp_path / 'go')!r})")
+    with site.runner(*THREADS, "--grace", "0.2") as runner:
+        eventually(lambda: site.lines == ["holding"])
+        site.send("freeze.delay(5)")
+        eventually(lambda: "frozen" in site.lines)
+        call(conn, "stop_job", job_id=all_jobs(conn)[1]["id"])
+        (tmp_path / "go").touch()
+        eventually(lambda: fates(conn)[0][1] in ("done", "dlq"))
+        assert fates(conn)[0] == ("hold", "done")
+        assert not runner.events("process_killed")
+
+
 def test_runner_whose_port_a_supervisor_would_take_stays_alone_and_says_when_it_waits(site, conn, tmp_path):
     code = "import socket; port = socket.create_server('port', family=socket.AF_UNIX)"
     site.send(f"hold.delay({str(tmp_path / 'go')!r}); sign.delay(); spin.apply_async(time_limit=0.5)")

@@ -146,6 +146,12 @@ def lock(path, seconds):
     sleep(seconds)
 
 
+@task(name="freeze")
+def freeze(seconds):
+    write("frozen")
+    ctypes.PyDLL(None).sleep(seconds)  # with the GIL
+
+
 @task(name="spin")
 def spin():
     while True:
