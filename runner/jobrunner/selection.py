@@ -24,7 +24,7 @@ def choose(
     handlers = {**handlers, **undeclared}
     wanted = _matching(handlers, kinds)
     in_queues = _in_queues(handlers, queues) + list(undeclared)
-    wanted += in_queues + _joining(handlers, in_queues)
+    wanted += in_queues + _joining(handlers, wanted, in_queues)
     excluded = set(_matching(handlers, except_kinds))
     chosen = {kind: handlers[kind] for kind in wanted or handlers if kind not in excluded}
     if excluded and not chosen:
@@ -47,11 +47,16 @@ def _for_undeclared(handlers: Mapping[str, Handler], queues: set[str]) -> dict[s
     return found
 
 
-def _joining(handlers: Mapping[str, Handler], selected: Iterable[str]) -> list[str]:
+def _joining(handlers: Mapping[str, Handler], named: Iterable[str], in_queues: Iterable[str]) -> list[str]:
     """Return the kinds that come with the selected ones, whatever their own queue."""
     traits = {kind: traits_of(handler) for kind, handler in handlers.items()}
-    lifecycles = {traits[kind].lifecycle for kind in selected}
-    return [kind for kind, each in traits.items() if each.joins_any_queue and each.lifecycle in lifecycles]
+    by_queue = {traits[kind].lifecycle for kind in in_queues}
+    served = by_queue | {traits[kind].lifecycle for kind in named}
+    return [
+        kind
+        for kind, each in traits.items()
+        if (each.joins_any_queue and each.lifecycle in by_queue) or (each.joins_any_kind and each.lifecycle in served)
+    ]
 
 
 def _matching(handlers: Mapping[str, Handler], patterns: Iterable[str]) -> list[str]:

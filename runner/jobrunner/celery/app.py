@@ -213,7 +213,7 @@ class CeleryJobs(Jobs):
             settings = {"queue": beat.QUEUE, "priority": beat.PRIORITY, "description": f"Sends {entry.task}"}
             set_traits(self._add(entry.kind, send, settings, entry.schedule), Traits(joins_any_queue=True))
         notices = self._add(cancellation.kind_of(namespace), self._report_cancellation, cancellation.SETTINGS)
-        set_traits(notices, Traits(joins_any_queue=True))
+        set_traits(notices, Traits(joins_any_kind=True))
         application = Application(application_name(app, namespace), frozenset(self._celery_kinds))
         for name in application.kinds:
             set_traits(self._kinds[name], Traits(application=application))

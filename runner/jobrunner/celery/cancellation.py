@@ -14,7 +14,12 @@ from jobrunner.job import Job
 
 QUEUE: Final = "celery.cancelled"
 MESSAGE_KEY: Final = "call"  # under its usual key, a notice would count as a task
-SETTINGS: Final = {"queue": QUEUE, "redact": [MESSAGE_KEY], "description": "Marks cancelled Celery tasks as revoked"}
+SETTINGS: Final = {
+    "queue": QUEUE,
+    "priority": 1_000_000,  # last, or a flood that has been cancelled would still hold up new tasks
+    "redact": [MESSAGE_KEY],
+    "description": "Marks cancelled Celery tasks as revoked",
+}
 KEPT_SECONDS: Final = 7 * 24 * 3600.0
 
 

@@ -267,5 +267,5 @@ def handle_signal() -> None:
 
 
 def _raise_in(thread_id: int, error: type[BaseException]) -> None:
-    """Raise an exception in another thread. Never withdraw one with NULL: in Python 3.11, traced code then hangs."""
+    """Raise an exception in another thread."""
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), ctypes.py_object(error))

@@ -11,7 +11,7 @@ import atexit
 import logging
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from celery import signals
 
@@ -25,6 +25,8 @@ from jobrunner.job import Handler, QueuePlace, traits_of
 from jobrunner.logs import event, fields_in_messages, logger, quiet_http_clients
 from jobrunner.selection import queue_of
 from jobrunner.worker.config import RunnerConfig
+
+OWN_QUEUES: Final = frozenset({beat.QUEUE, cancellation.QUEUE})
 
 
 class Process:
@@ -68,10 +70,8 @@ class Process:
         self.ready()
 
     def place_of_queue(self, queue: str) -> QueuePlace:
-        """The sending of periodic tasks keeps its priority, even if all queues have RabbitMQ's."""
-        if queue == cancellation.QUEUE:  # a turn of its own would cost a runner of one queue a statement for each claim
-            queue = next(iter(self._celerys_queues), self._app.conf.task_default_queue)
-        return QueuePlace(queue) if queue == beat.QUEUE else place_of_queue(self._app, queue, self._celerys_queues)
+        """Our own queues keep their priorities, even if all queues have RabbitMQ's."""
+        return QueuePlace(queue) if queue in OWN_QUEUES else place_of_queue(self._app, queue, self._celerys_queues)
 
     # -- the lifecycle
 
@@ -144,7 +144,7 @@ class Process:
     def _compare_queues(self, handlers: Mapping[str, Handler], given: Sequence[str]) -> None:
         """Name the queues in which this runner differs from `celery worker` with the same option."""
         of_tasks = {queue_of(each) for each in handlers.values() if traits_of(each).lifecycle is self}
-        served = set(given) or of_tasks - {beat.QUEUE, cancellation.QUEUE}
+        served = set(given) or of_tasks - OWN_QUEUES
         expected = set(self._celerys_queues)
         if extra := served - expected:
             native = {queue_of(each) for each in handlers.values()} - of_tasks

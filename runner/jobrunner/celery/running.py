@@ -142,7 +142,8 @@ class _Attempt:
         if self._journal.is_blank and job.last_error:  # a replay
             with suppress(NotImplementedError):
                 chain = task_ids(self._run.followers.get("chain"), with_chords=False)
-                forget_failures(self._task.backend, iter([self._run.message.id, *chain]))
+                forget_failures(self._task.backend, [self._run.message.id], states.PROPAGATE_STATES)
+                forget_failures(self._task.backend, chain)
         if revocation := find_revocation(self._database, self._run):
             return delivery.revoke(revocation.signal if record.state != State.WAITING else None)
         if record.state == State.OVERRAN:

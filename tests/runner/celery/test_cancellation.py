@@ -10,7 +10,11 @@ from psycopg.types.json import Jsonb
 
 from celerykit import all_jobs, fates, shop_of
 from factories.jobs import call, claim_one, enqueue, make_tenant, rows
-from runnerkit import eventually, serving
+from jobrunner.db.connect import Target
+from jobrunner.selection import choose
+from jobrunner.worker.claim.queue_turns import QueueTurns
+from jobrunner.worker.config import RunnerConfig
+from runnerkit import drain, eventually, serving
 
 NOTICE = "celery:celery.cancelled"
 
@@ -107,6 +111,46 @@ def test_task_that_is_replayed_before_its_notice_is_not_revoked(shop, add, conn,
     shop.work()
     assert result.get(timeout=60) == 3
     assert revocations == []
+
+
+@pytest.mark.parametrize("backend", [None, "cache+memory://"])
+def test_replayed_task_is_no_longer_revoked_when_it_starts(shop, conn, backend):
+    shop.conf.result_backend = backend
+    own_state = shop.task(name="own_state", bind=True)(lambda self: self.backend.get_state(self.request.id))
+    shop.deploy()
+    result = own_state.delay()
+    stop_all(conn)
+    shop.work()
+    assert shop.app.backend.get_state(result.id) == "REVOKED"
+    call(conn, "replay_job", job_id=all_jobs(conn)[0]["id"])
+    shop.work()
+    assert result.get(timeout=60) == "PENDING"
+
+
+@pytest.mark.parametrize("max_priority", [None, 10], ids=["redis", "rabbitmq"])
+def test_cancelled_flood_does_not_hold_up_a_new_task(shop, conn, revocations, max_priority):
+    shop.conf.task_queue_max_priority = max_priority
+    count = shop.task(name="count")(lambda: len(revocations))
+    shop.deploy()
+    for _ in range(30):
+        count.delay()
+    stop_all(conn)
+    result = count.apply_async(queue="elsewhere")
+    shop.work()
+    assert result.get(timeout=60) == 0
+    assert len(revocations) == 30
+
+
+def test_runner_of_one_kind_reports_cancellations_and_needs_no_turns(shop, conn):
+    shop.conf.task_routes = {"mail": {"queue": "mail"}}
+    mail = shop.task(name="mail")(lambda: None)
+    shop.deploy()
+    result = mail.delay()
+    stop_all(conn)
+    handlers = choose(dict(shop.jobs), ["mail"])
+    drain(shop.login_dsn, handlers)
+    assert result.state == "REVOKED"
+    assert not QueueTurns(RunnerConfig(target=Target(shop.dsn), handlers=handlers), dict).are_needed
 
 
 def test_cancelling_a_dead_task_keeps_its_failure(shop, add, conn):

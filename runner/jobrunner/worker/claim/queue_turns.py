@@ -33,7 +33,8 @@ class QueueTurns:
     def __init__(self, config: RunnerConfig, due_priorities: Callable[[], Mapping[str, int]]) -> None:
         self._due_priorities = due_priorities
         self._places = {kind: _place_of(handler) for kind, handler in config.handlers.items()}
-        self.are_needed = len({(place.turn, place.rank) for place in self._places.values()}) > 1
+        chosen = (self._places[kind] for kind, each in config.handlers.items() if not traits_of(each).joins_any_kind)
+        self.are_needed = len({(place.turn, place.rank) for place in chosen}) > 1
         self._clock = 0
         # When each turn was last served, by that clock. Those that are tied share a claim, so a new runner begins
         # with the oldest job. But processes that are replaced after each job would then never leave a backlog.
