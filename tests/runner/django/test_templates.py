@@ -54,9 +54,9 @@ def shop(migrated_server, connect):
 def manage(migrated_server, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
-    def run(name, test, *arguments):
+    def run(name, test, *arguments, user=None):
         where = conninfo_to_dict(migrated_server.dsn())
-        database = {"NAME": name, "HOST": where["host"], "USER": where["user"], "TEST": test}
+        database = {"NAME": name, "HOST": where["host"], "USER": user or where["user"], "TEST": test}
         (tmp_path / "shop").mkdir(exist_ok=True)
         for path, text in FILES.items():
             (tmp_path / path).write_text(text % {"database": database})
@@ -81,3 +81,11 @@ def test_any_other_copy_keeps_its_jobs_and_is_told_what_to_do(migrated_server, s
     connect(dsn=migrated_server.dsn("postgres")).execute(f"create database {name} template mdm")
     assert "select mdm.take_over_jobs()" in manage(name, {"TEMPLATE": template}, "migrate")
     assert status(connect(dsn=migrated_server.dsn(name)), shop) == "pending"
+
+
+def test_login_that_may_not_clear_the_copy_still_migrates(migrated_server, shop, manage, connect):
+    admin = connect(dsn=migrated_server.dsn("postgres"))
+    admin.execute("create role app login in role mdm_admin, pg_read_all_data")
+    admin.execute("create database test_mdm template mdm")
+    manage("test_mdm", {"TEMPLATE": "mdm"}, "migrate", user="app")
+    assert status(connect(dsn=migrated_server.dsn("test_mdm")), shop) == "pending"

@@ -1,4 +1,4 @@
-"""What a restored dump has lost. It reads only catalogs, so it needs no privilege on schema mdm."""
+"""The database calls about copies: what a restored dump has lost, and clearing the copy of a template."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 
 import psycopg
 
-from jobrunner.db.queries.bookkeeping import HAS_KINDS
+from jobrunner.db.queries.bookkeeping import HAS_KINDS, scalar
 
 LOSSES: Final = f"""
     select pg_get_userbyid(t.relowner)::text,
@@ -25,6 +25,10 @@ LOSSES: Final = f"""
     join pg_catalog.pg_class t on t.relnamespace = n.oid and t.relname = 'aa_job'
     join pg_catalog.pg_class v on v.relnamespace = n.oid and v.relname = '_all_jobs'
     where n.nspname = 'mdm'"""
+MAY_RECOGNIZE_COPY: Final = """
+    select has_schema_privilege(pronamespace, 'usage') and has_function_privilege(oid, 'execute')
+    from pg_catalog.pg_proc
+    where pronamespace = to_regnamespace('mdm') and proname = '_original_database'"""
 
 
 class Losses(NamedTuple):
@@ -53,5 +57,14 @@ class Losses(NamedTuple):
 
 
 def losses(conn: psycopg.Connection[Any]) -> Losses:
-    """Return what the installation has lost."""
+    """Return what the installation has lost. It reads only catalogs, so it needs no privilege on schema mdm."""
     return Losses(*conn.execute(LOSSES).fetchone() or ())
+
+
+def clear_copy_of(conn: psycopg.Connection[Any], original: str) -> None:
+    """Clear the jobs if this database is a copy of `original`, and the login may. The schema may be old or absent."""
+    if not scalar(conn, MAY_RECOGNIZE_COPY):
+        return
+    cleared = conn.execute("select mdm.clear_jobs() where mdm._original_database() = %s", (original,))
+    if cleared.rowcount:  # confirm the pauses, or the installer would warn of them
+        conn.execute("select mdm.pause_schedule(name, tenant_id) from mdm.v_job_schedule")
