@@ -192,6 +192,36 @@ def test_deployment_completes_a_record_but_makes_none(fresh_dsn, connect, deploy
     assert value(conn, RECORD) == value(conn, FACTS).replace("mdm", conn.info.dbname)
 
 
+def test_deployment_that_cannot_write_the_record_still_succeeds(production, connect, caplog):
+    conn = connect(dsn=production.dsn())
+    conn.execute("update mdm.aa_job_served_name set database_name = 'original'")
+    Jobs().install(make_conninfo(production.dsn(), options="-c default_transaction_read_only=on"))
+    assert "is a copy of original" in caplog.text
+
+    conn.execute("create role app login in role mdm_admin, pg_read_all_data")
+    Jobs().install(make_conninfo(production.dsn(), user="app"))
+    conn.execute("grant execute on all functions in schema mdm to app")
+    Jobs().install(make_conninfo(production.dsn(), user="app"))
+
+
+def test_installation_without_roles_notices_a_copy_and_survives_a_host_without_the_function(laptop, connect):
+    admin = connect(dsn=laptop.dsn())
+    admin.execute("create role app login; alter database mdm owner to app")
+    dsn = make_conninfo(laptop.dsn(), user="app")
+    schema.migrate(dsn, engine_only=True, no_roles=True)
+    conn = connect(dsn=dsn)
+    serve(conn)
+    conn.execute("update mdm.aa_job_served_name set (system_id, table_oid) = (1, 1)")
+    with refused("MJ008", match=LOADED):
+        claim(conn, "noop")
+    assert value(conn, "select mdm.take_over_jobs()") is True
+
+    conn.execute("update mdm.aa_job_served_name set (system_id, table_oid) = (1, 1)")
+    admin.execute("alter function pg_control_system() rename to hidden")
+    assert_claims(conn)
+    drain(dsn, NOOP)
+
+
 def test_name_decides_on_a_host_that_withholds_the_system_identifier(production, laptop, connect):
     job_id = enqueue(connect(dsn=production.dsn()), "noop")
     conn = connect(dsn=laptop.dsn())
