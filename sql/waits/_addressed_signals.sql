@@ -12,7 +12,10 @@ parallel safe
 as $$
   select i.place, i.tenant_id, i.signal, i.prefix || i.signal
   from (
-    select a.place, a.tenant_id, a.signal, 'job/' || (select mdm._first_job(p_wait.job_id))::text || '/' as prefix
+    -- As in _first_job, whose call would double the cost of this query.
+    select a.place, a.tenant_id, a.signal, 'job/' || coalesce(
+      (select c.first_id from mdm.aa_job_continuation c where c.job_id = p_wait.job_id), p_wait.job_id)::text || '/'
+      as prefix
     from mdm.aa_job_wait_item a
     where p_wait.may_have_plain and p_wait.wait_no > 0 and p_wait.state <> 'closed'
       and (a.job_id, a.wait_no) = (p_wait.job_id, p_wait.wait_no)
