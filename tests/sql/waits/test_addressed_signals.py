@@ -124,6 +124,34 @@ def test_own_wait_keeps_the_two_signals_apart_also_in_a_successor(conn, parent):
     assert brief(resume(conn)[1]) == ["shared"]
 
 
+@pytest.mark.parametrize(("earlier", "expected"), [(OWN, "shared"), (PLAIN, "mine")])
+def test_purge_of_the_predecessor_does_not_change_what_a_plain_wait_gets(conn, parent, earlier, expected):
+    wait(conn, parent, earlier)
+    send_to(conn, parent, "mine")
+    continue_job(conn, resume(conn)[0])
+    conn.execute("update mdm.aa_job set completed_at = now() - interval '8 days' where status = 'done'")
+    assert value(conn, "select mdm.purge_jobs()") == 1
+    wait(conn, claim_one(conn, "parent"), PLAIN)
+    send(conn, "review", "shared")
+    successor, outcomes = resume(conn)
+    assert brief(outcomes) == [expected]
+    wait(conn, successor, OWN, name="again")
+    assert brief(resume(conn, "again")[1]) == ["mine"]
+
+
+def test_signal_of_another_tenant_neither_reaches_nor_corrects_a_plain_wait(conn):
+    job, stranger = start_parent(conn, tenant_id=make_tenant(conn)), str(make_tenant(conn))
+    wait(conn, job, PLAIN)
+    assert not send_to(conn, job, "foreign", tenant_id=stranger)
+    correction = {"key": f"job/{job['id']}/review", "options": Jsonb({"tenant_id": stranger, "replace": True})}
+    call(conn, "put_signal", value=Jsonb("foreign"), **correction)
+    assert resolve(conn) == 0
+    send_to(conn, job, "mine")
+    assert resolve(conn) == 1
+    call(conn, "put_signal", value=Jsonb("foreign"), **correction)
+    assert brief(resume(conn)[1]) == ["mine"]
+
+
 def test_one_wait_for_both_signals_keeps_them_apart(conn, parent):
     send_to(conn, parent, "mine")
     wait(conn, parent, PLAIN, OWN)
