@@ -46,9 +46,8 @@ begin
             || coalesce('; its result was not stored: ' || mdm.get_result_error(p_job_id), '')
             || coalesce((
               select '; error after it had finished: ' || (a.value ->> 'error')
-              from mdm._attempts_of(p_job_id) a
-              where v_job.status = 'done' and a.value ? 'after_finish'
-              limit 1), ''), null),
+              from mdm.aa_job_step a
+              where v_job.status = 'done' and a.job_id = p_job_id and a.name = 'jobrunner.late_error'), ''), null),
         ('failed', 'stopped',
           coalesce(v_job.last_error, format('stopped at %s', date_trunc('second', v_job.completed_at))), null),
         ('dlq', 'dead',

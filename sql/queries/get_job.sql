@@ -28,7 +28,7 @@ as $$
     select (array_agg(o.value) filter (where o.name = 'progress'))[1],
       (array_agg(o.value) filter (where o.name = 'result'))[1],
       jsonb_agg(o.value - 'crashed' || jsonb_build_object('at', o.saved_at) order by o.saved_at)
-        filter (where mdm._is_attempt_step(o.name))
+        filter (where mdm._is_attempt_step(o.name) or o.name = 'jobrunner.late_error')
     from mdm.aa_job_step o
     where o.job_id = j.id) s (progress, result, errors)
   where j.id = p_job_id;

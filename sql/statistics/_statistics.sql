@@ -34,9 +34,8 @@ as $$
   union all
   select f.job_kind, s.saved_at, 0, 0, 1, null, null
   from mdm.aa_job_step s
-  cross join lateral (select j.job_kind, j.status from mdm.aa_job j where j.id = s.job_id offset 0) f
+  cross join lateral (select j.job_kind from mdm.aa_job j where j.id = s.job_id offset 0) f
   where mdm._is_attempt_step(s.name)
-    and (f.status <> 'done' or not s.value ? 'after_finish')
     and s.saved_at >= p_from
     and s.saved_at < p_to;
 $$;

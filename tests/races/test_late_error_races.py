@@ -20,6 +20,20 @@ def test_purge_leaves_no_error_behind(conn, overlap):
     assert value(conn, STEPS) == 0
 
 
+def test_jobs_are_locked_in_the_order_of_a_purge(conn, overlap):
+    first, second = jobs = [make_job(conn, "running") for _ in range(2)]
+    for job in jobs:
+        finish(conn, job)
+    lock = "select from mdm.aa_job where id = %s for update nowait"
+    leases = {"job_ids": [second["id"], first["id"]], "lease_nos": [second["lease_no"], first["lease_no"]]}
+    overlap(
+        lambda early: early.execute(lock, [first["id"]]),
+        lambda late: call(late, "save_late_errors", **leases, errors=["late", "late"]),
+        before_commit=lambda early: early.execute(lock, [second["id"]]),
+    )
+    assert value(conn, STEPS) == 2
+
+
 def test_only_the_lease_that_has_finished_a_job_stores_an_error_and_only_once(conn):
     job = make_job(conn, "running")
     save(conn, job)

@@ -67,6 +67,7 @@ def test_runner_stores_the_reason_and_leaves_the_job_done(conn, dsn, lines, way,
     assert reason in found.error_after_finish
     assert len(said(lines, "error_after_finish")) == 1
     assert value(conn, "select coalesce(sum(errors), 0) from mdm.job_stats()") == 0
+    assert value(conn, "select count(*) from mdm._recent_failures()") == 0
 
 
 @pytest.mark.parametrize("returned", [None, 5, object()], ids=["nothing", "the same", "not JSON"])
