@@ -32,12 +32,16 @@ as $$
     from mdm.check_import(p_import_id) c
     where (select v.status from visible v) = 'uploading'
   )
-  select x.row_no, x.error, r.entity_key, r.attributes,
+  select x.row_no, x.error,
+    case when s.is_subheading then '' else r.entity_key end,
+    case when s.is_subheading then '{}' else r.attributes end,
     case when w.row_no not in (select o.row_no from rejected o) then w.row_no end
   from rejected x
   -- The platform may own aa_import_row, so it has no column for this. Errors stored before 0.11.0 say "row".
   cross join lateral (
     select substring(x.error from '^(?:line|row) ([0-9]{1,9}) has the same entity_key(?: "|$)')::int) w (row_no)
+  -- A rejects file lacks the rows that tell a subheading from an entity, so only a blank key keeps it out.
+  cross join starts_with(x.error, 'entity_key looks like a subheading') s (is_subheading)
   cross join lateral (
     select r.entity_key, r.attributes
     from mdm.aa_import_row r

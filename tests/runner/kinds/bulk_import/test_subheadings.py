@@ -6,7 +6,10 @@ import io
 import pytest
 from openpyxl import load_workbook
 
+import incli
 from factories.cities import imported, register_cities, stored, workbook
+from factories.jobs import value
+from factories.uploads import add_attribute
 from jobrunner.kinds.bulk_import import db, preview_file
 from jobrunner.kinds.bulk_import.export import export_rejects
 
@@ -90,6 +93,31 @@ def test_uncorrected_rejects_store_no_subheading(conn, tmp_path, name):
     imported(conn, REPORT)
     imported(conn, rejects_with_keys(conn, tmp_path / name, []))
     assert stored(conn, "code").keys() == {"a", "b", "c"}
+
+
+@pytest.mark.parametrize("name", ["rejects.csv", "rejects.xlsx"])
+@pytest.mark.parametrize(
+    ("content", "key"),
+    [(REPORT, ["code"]), (b"code,name,area_km2\nRegion 1,N,\na,A,1\nb,B,2\nRegion 2,S,\nc,C,4\n", ["code", "name"])],
+    ids=["one column", "two columns"],
+)
+def test_uncorrected_rejects_of_a_dry_run_store_no_subheading(conn, dsn, tmp_path, name, content, key):
+    (tmp_path / "in.csv").write_bytes(content)
+    options = ["--tenant", "Acme", "--type", "city", *(f"--key-part={part}" for part in key)]
+    _, out, _ = incli.run(
+        dsn, "import", str(tmp_path / "in.csv"), *options, "--dry-run", f"--rejects={tmp_path / name}"
+    )
+    assert out.count("looks like a subheading") == 2
+    imported(conn, tmp_path / name, key=key)
+    assert stored(conn, "code") == {}
+
+
+@pytest.mark.parametrize("data_type", ["reference", "multi_reference"])
+def test_rows_that_others_refer_to_are_no_subheadings(conn, data_type):
+    city = value(conn, "select id from mdm.ddm_entity_type")
+    add_attribute(conn, city, "parent", data_type, reference_type_id=city)
+    content = b"code,parent\nNew York,\nBronx,New York\nQueens,New York\nVenice,los angeles\nLos Angeles,\n"
+    assert imported(conn, content) == [None] * 5
 
 
 @pytest.mark.parametrize("name", ["rejects.csv", "rejects.xlsx"])
