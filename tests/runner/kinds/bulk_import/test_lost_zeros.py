@@ -12,11 +12,11 @@ from jobrunner.kinds.bulk_import.export import export_rejects
 
 ADVICE = "write them, or if it is another entity, import the rejects file alone with --exact-keys, once"
 STORED = ["004711", "1.10", "2.0", "03.50", "00", "0.50", "0" * 17 + "8", "DE|01", "05|007", "X|6.10"]
-STORED += ["900", "0A1", "A01", "1.2.30", "7.10|X", "-05"]
+STORED += ["900", "0A1", "A01", "1.2.30", "7.10|X", "06.500|X", "4.0|X", "-05"]
 # A new key, and the stored key that it is taken for.
 LOST = {"4711": "004711", "1.1": "1.10", "2": "2.0", "3.5": "03.50", "0": "00", "0.5": "0.50", "8": "0" * 17 + "8"}
-LOST |= {"DE|1": "DE|01", "5|7": "05|007", "X|6.1": "X|6.10"}
-OTHERS = ["9", "90", "47110", "04711", "0004711", "1.100", "A1", "1.2.3", "FR|1", "7.1|X", "5", "1"]
+LOST |= {"DE|1": "DE|01", "5|7": "05|007", "X|6.1": "X|6.10", "7.1|X": "7.10|X", "6.5|X": "06.500|X"}
+OTHERS = ["9", "90", "47110", "04711", "0004711", "1.100", "A1", "1.2.3", "FR|1", "7.1|Y", "4|X", "5", "1"]
 
 
 @pytest.fixture(autouse=True)
