@@ -128,6 +128,11 @@ def test_decimal_is_found_wherever_it_is(value, pick):
         pick(saved(value)) * 2
 
 
+def test_database_may_compare_a_column_with_the_text():
+    price = saved(PRICE)
+    assert str(price <= Order.total) == str(Order.total >= "9.90")
+
+
 def test_equal_texts_beside_a_decimal_stay_plain():
     rows = saved([{"shelf": "2", "price": Decimal(1)}, {"shelf": "1", "price": Decimal(2)}])
     assert [row["price"] for row in sorted(rows, key=lambda row: row["shelf"])] == ["2", "1"]
@@ -136,7 +141,7 @@ def test_equal_texts_beside_a_decimal_stay_plain():
 def test_only_a_type_that_names_the_value_lifts_the_guard():
     assert saved(PRICE, Decimal) * 2 == Decimal("19.80")
     assert saved({"price": PRICE}, dict[str, str])["price"] * 2 == "9.909.90"
-    for loose in (dict, dict[str, Any]):
+    for loose in (dict, dict[str, Any], dict | None):
         with pytest.raises(NumberAsText):
             saved({"price": PRICE}, loose)["price"] * 2
 

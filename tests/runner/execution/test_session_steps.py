@@ -11,13 +11,14 @@ import pytest
 from sqlalchemy import Column, Integer, Text, create_engine, func, select, text
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session, declarative_base
+from sqlalchemy.orm import Session, declarative_base, scoped_session, sessionmaker
 from sqlalchemy.pool import NullPool
 
-from factories.jobs import call, enqueue, make_kind, value
+from factories.jobs import call, enqueue, job, make_kind, value
 from jobrunner.execution.workflows import sessions
 from jobrunner.worker.run.context import JobContext
 from orms import IS_SQLALCHEMY_1, engine_of, url_of
+from runnerkit import drain
 
 KIND = "ship"
 STOPPED = "Contradiction: step 'invoice' wrote or locked rows inside atomic() or an open session"
@@ -103,6 +104,7 @@ HARMLESS = {
     "with": lambda session: session.execute(text("WITH i AS (select * from invoice) select * from i")),
     "comment": lambda session: session.execute(text("/* report */ select 1")),
     "lock": lambda session: session.execute(text("select * from invoice for update")),
+    "temporary": lambda session: session.execute(text("create temp table report as select * from invoice")),
     "unchanged": lambda session: setattr(session.get(Invoice, 1), "total", 1),
     "duplicate": add_duplicate,
     "failed savepoint": fail_in_savepoint,
@@ -221,6 +223,46 @@ def test_committed_step_runs_once_through_a_wait(run, conn, engine, work):
     assert marks(conn) == 0
 
 
+def test_commit_on_the_way_out_of_a_wait_keeps_the_step(run, conn, engine):
+    session = scoped_session(sessionmaker(engine))
+
+    def handler(job, ctx):
+        try:
+            step(ctx, session, add)
+            ctx.sleep("embargo", 0)
+        finally:
+            session.commit()
+            session.remove()
+
+    assert run(handler).status == "done"
+    assert totals(conn) == [1, 2]
+    assert marks(conn) == 0
+
+
+def test_job_finishes_in_the_session_of_its_steps(conn, dsn, engine, job_id):
+    def handler(job, ctx):
+        with Session(engine) as session, session.begin():
+            step(ctx, session, add_and_flush)
+            ctx.finish(session)
+
+    drain(dsn, {KIND: handler})
+    assert job(conn, job_id)["status"] == "done"
+    assert totals(conn) == [1, 2]
+
+
+@pytest.mark.skipif(IS_SQLALCHEMY_1, reason="it cannot ask the driver")
+def test_autocommit_of_another_driver_stops_nothing(run):
+    def handler(job, ctx):
+        other = create_engine("sqlite://", connect_args={"isolation_level": None})
+        Base.metadata.create_all(other)
+        with Session(other) as session:
+            step(ctx, session, add_and_flush)
+        other.dispose()
+        ctx.sleep("embargo", 0)
+
+    assert run(handler).status == "done"
+
+
 def roll_back_savepoint(ctx, engine):
     with Session(engine) as session, session.begin():
         savepoint = session.begin_nested()
@@ -259,6 +301,13 @@ def swallow_an_error(ctx, engine):
         step(ctx, session, write)
 
 
+def keep_no_counts(ctx, engine):
+    with Session(engine) as session:
+        session.execute(text("set track_counts = off"))
+        step(ctx, session, HARMLESS["with"], "read")
+        step(ctx, session, add_and_flush)
+
+
 def use_another_database(ctx, engine):
     other = create_engine("sqlite://")
     Base.metadata.create_all(other)
@@ -276,6 +325,7 @@ def use_another_database(ctx, engine):
         commit_after_rollback,
         roll_back_the_connection,
         swallow_an_error,
+        keep_no_counts,
         use_another_database,
     ],
 )
@@ -354,6 +404,19 @@ def test_async_commit_removes_the_marks_without_blocking_the_loop(run, conn, asy
     assert run(handler).status == "done"
     assert totals(conn) == [1, 2, 3, 4]
     assert marks(conn) == 0
+
+
+def test_async_commit_on_the_way_out_of_a_wait_keeps_the_step(run, conn, async_engine):
+    async def handler(job, ctx):
+        async with AsyncSession(async_engine) as session:
+            try:
+                await ctx.step("invoice", lambda: add(session))
+                await ctx.sleep("embargo", 0)
+            finally:
+                await session.commit()
+
+    assert run(handler).status == "done"
+    assert totals(conn) == [1, 2]
 
 
 def test_step_is_not_blamed_for_the_session_of_another_task(run, async_engine):
