@@ -7,6 +7,8 @@
 --   - The branch comes first, so that a reader's LIMIT cannot end the query before it.
 --   - It has OFFSET 0, or the planner would drop it because the reader's filter is false for its NULLs.
 --   - The union is a subquery. At the top of a view, the planner would flatten it and lose the security barrier.
+--   - It takes its NULLs from an outer join. A NULL of the table's row type would keep the platform from rewriting
+--     that table, as for a new column with a volatile default.
 create or replace function mdm.require_visible_rows(
   p_select text[] default null,
   p_insert text[] default null,
