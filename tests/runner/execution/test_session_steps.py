@@ -338,6 +338,24 @@ def test_wait_stops_after_rows_were_lost(run, conn, engine, work):
     assert totals(conn) == [1]
 
 
+def test_login_that_may_not_list_locks_keeps_its_transaction(run, conn, engine):
+    def handler(job, ctx):
+        with Session(engine) as session:
+            session.execute(text("set role mdm_producer"))
+            step(ctx, session, add_and_flush)
+            session.execute(text("reset role"))
+            session.commit()
+        ctx.sleep("embargo", 0)
+
+    conn.execute("grant all on invoice to mdm_producer; grant all on all sequences in schema public to mdm_producer")
+    conn.execute("revoke execute on function pg_lock_status from public")
+    try:
+        assert run(handler).last_error is None
+    finally:
+        conn.execute("grant execute on function pg_lock_status to public")
+    assert totals(conn) == [1, 2]
+
+
 def test_step_with_its_own_transaction_asks_the_server_nothing(run, engine, monkeypatch):
     asked = []
     monkeypatch.setattr(sessions, "_count_writes", asked.append)
