@@ -41,6 +41,7 @@ def test_contract_has_the_foreign_keys_and_labels_of_the_stand_ins(conn, contrac
            where c.relkind = 'r' and c.relowner::regrole::text in ('mdm_platform', 'mdm_entity_owner')"""
     ).fetchall()
     references = listed(contract, "references")
+    references["aa_import_row"].remove("ddm_entity")  # one migration creates this key, and a later one drops it
     assert {name: {each.removeprefix("mdm.") for each in targets} for name, targets in stand_ins} == {
         name: references[name] for name in listed(contract, "columns")
     }
