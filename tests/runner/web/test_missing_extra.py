@@ -18,5 +18,5 @@ import pytest
 def test_error_names_the_extra(package, program):
     command = [sys.executable, "-c", f"import sys; sys.modules[{package!r}] = None; {program}"]
     error = subprocess.run(command, capture_output=True, text=True).stderr.splitlines()[-1]
-    message = f"the dashboard needs the package {package}: install mdm-jobs again as mdm-jobs[web]"
-    assert error.startswith(f"ModuleNotFoundError: {message}")  # Python may add a module with a similar name
+    assert error.startswith(f"ModuleNotFoundError: the dashboard needs the package {package}")
+    assert error.partition(". Did you mean")[0].endswith("mdm-jobs[web]")  # Python may add a similar module's name
