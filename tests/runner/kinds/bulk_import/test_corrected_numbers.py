@@ -108,18 +108,15 @@ def test_dates_that_we_write_do_not_decide_the_order(conn, corrected):
         imported(conn, corrected(a={"founded": "03/04/2026"}))
 
 
-def test_workbook_of_version_0_15_is_safe_too(conn):
+@pytest.mark.parametrize("decimal", [None, "point", "comma"])
+def test_unclear_amount_in_a_workbook_of_version_0_15_is_refused_until_its_name_is_removed(conn, decimal):
     header = ["import_line", "import_error", "import_typed", "code", "name", "price"]
-    error = 'price must be an amount without a currency, or JSON, got "error: formula without a saved result"'
-    untouched = [
-        [2, "name is required", '["price"]', "a", "A", "1.259"],
-        [3, "name is required", "", "b", "B", "19.99"],
-        [5, "price must be above the cost", '["price"]', "d", "D", "2.125"],  # from a platform's trigger
-    ]
-    assert "line 2: '1.259' is read with a decimal point" in notes(conn, workbook(one=[header, *untouched]))[0]
-    for reason, typed in [(error, ""), (error, '["price"]'), ("name is required; price is required", '["price"]')]:
-        rejects = workbook(one=[header, *untouched, [4, reason, typed, "c", "C", "1.299"]])
-        with pytest.raises(ImportFileError, match=ASKS):
-            imported(conn, rejects)
-        imported(conn, rejects, decimal="comma")
-        assert stored(conn, "price") == {"a": "1.259", "b": "19.99", "c": "1299", "d": "2.125"}
+    clear = [2, "name is required", "", "a", "A", "20"]
+    unclear = [3, "name is required", '["price"]', "b", "B", "1.259"]
+    with pytest.raises(ImportFileError, match=r"line 3: '1.259' may be a correction.*jobrunner imports rejects"):
+        imported(conn, workbook(one=[header, clear, unclear]), decimal=decimal)
+    assert stored(conn, "price") == {}
+
+    unclear[2] = ""
+    imported(conn, workbook(one=[header, clear, unclear]), decimal=decimal or "point")
+    assert stored(conn, "price") == {"a": "20", "b": "1259" if decimal == "comma" else "1.259"}
