@@ -18,7 +18,7 @@ begin
       'tenant_id', v.tenant_id,
       'value', encode(v.value, 'base64'),
       'parts', v.parts,
-      'is_old', v.given_name is null,
+      'is_old', v.given_name is null,  -- stored before version 0.5.0; Celery runners read this
       'part_values', case when p_options -> 'with_parts' = 'true' then (
         select coalesce(jsonb_agg(jsonb_build_object('part', p.part, 'place', p.place,
           'value', encode(p.value, 'base64')) order by p.place, p.part), '[]')
@@ -29,6 +29,6 @@ end
 $$;
 
 comment on function mdm.find_values(text[], jsonb) is
-  'Returns an object for each name and tenant that has a value, with name, tenant_id, value in base64, the number of '
-  'parts, and is_old for one that 0.4.0 created. The option tenant_id selects one tenant, or with null none. The '
-  'option with_parts adds part_values: a list with part, place and value. Raises MJ005 for an unknown option.';
+  'Returns an object for each name and tenant that has a value, with name, tenant_id, value in base64, and the number '
+  'of parts. The option tenant_id selects one tenant, or with null none. The option with_parts adds part_values: a '
+  'list with part, place and value. Raises MJ005 for an unknown option.';
