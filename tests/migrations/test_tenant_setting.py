@@ -99,9 +99,9 @@ def test_stand_in_with_the_platforms_policy_is_left_alone_and_uninstall_opens_no
         create policy mdm_jobs on mdm.aa_import to mdm_owner using (true)""")
     schema.migrate(fresh_dsn)
     assert value(conn, "select count(*) from pg_policy where polrelid = 'mdm.aa_import'::regclass") == 1
-    secured = value(conn, SECURED)
+    conn.execute("insert into mdm.aa_email_suppression (address) values ('ada@example.com')")
     uninstall(fresh_dsn)
-    assert value(conn, SECURED) == secured
+    assert value(conn, SECURED) == ["aa_email_suppression", "aa_import"]
     assert value(conn, "select mdm.tenant_setting()") == "app.tenant_id"
     schema.migrate(fresh_dsn)
     assert value(conn, "select count(*) from pg_policy where polname = 'mdm_jobs_tenant'") == 8

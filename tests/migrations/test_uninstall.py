@@ -17,6 +17,11 @@ def exists(conn, table):
     return value(conn, "select to_regclass(%s) is not null", table)
 
 
+def tables(conn):
+    query = "select array(select relname::text from pg_class where relnamespace = %s::regnamespace and relkind = 'r')"
+    return set(value(conn, query, "mdm"))
+
+
 def test_uninstall_previews_and_then_removes_everything(fresh_dsn, connect):
     conn = connect(dsn=fresh_dsn)
     make_job(conn, "dlq")
@@ -117,13 +122,51 @@ def test_master_data_stays_and_a_new_installation_uses_it(pg_server, fresh_dsn, 
     conn.execute("insert into mdm.aa_audit_log (action, object_type, object_id) values ('job_done', 'job', '900')")
     before = dump(pg_server.server, fresh_dsn)
     schema.uninstall(fresh_dsn)
-    assert not exists(conn, "mdm.aa_job")
+    assert tables(conn) == {"aa_tenant", "aa_principal", "aa_audit_log", "ddm_entity_type", "ddm_entity"}
+    assert value(conn, "select to_regtype('mdm.email_status')") is None
     assert value(conn, "update mdm.ddm_entity set attributes = attributes returning attributes") == {"name": "Oslo"}
-    with conn.transaction(force_rollback=True):
-        bind_to_tenant(conn, "anybody", make_tenant(conn))
     schema.migrate(fresh_dsn)
     assert dump(pg_server.server, fresh_dsn) == before
     assert enqueue(conn, "cleanup_jobs") == 901  # after the jobs that the audit log names
+
+
+@pytest.mark.slow
+def test_empty_stand_ins_stay_for_the_applications_objects(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute(
+        """create view public.files as select * from mdm.ddm_attachment;
+           create view public.bindings as select * from mdm.aa_principal_tenant;
+           create table public.mail (state mdm.email_status, import_id uuid references mdm.aa_import);
+           create trigger quiet before update on mdm.aa_outbox_event
+             for each row execute function suppress_redundant_updates_trigger()"""
+    )
+    schema.uninstall(fresh_dsn)
+    needed = {"aa_tenant", "aa_principal", "ddm_entity", "ddm_entity_type"}
+    assert tables(conn) == {"ddm_attachment", "aa_principal_tenant", "aa_import", "aa_outbox_event", *needed}
+    bind_to_tenant(conn, "anybody", make_tenant(conn))
+
+
+@pytest.mark.slow
+def test_without_roles_hidden_rows_and_the_owners_enum_stay(owner_dsn, connect):
+    conn = connect(dsn=owner_dsn)
+    conn.execute("create schema mdm; create type mdm.audit_action as enum ('login')")
+    schema.migrate(owner_dsn, no_roles=True)
+    make_tenant(conn)
+    conn.execute("alter table mdm.aa_tenant enable row level security, force row level security")
+    schema.uninstall(owner_dsn)
+    assert tables(conn) == {"aa_tenant", "aa_principal"}
+    assert value(conn, "select to_regtype('mdm.audit_action')")
+
+
+@pytest.mark.slow
+def test_waits_for_a_stand_ins_uncommitted_row_and_keeps_it(fresh_dsn, connect):
+    writer, observer = connect(dsn=fresh_dsn), connect(dsn=fresh_dsn)
+    with writer.transaction():
+        writer.execute("insert into mdm.aa_email_suppression (address) values ('ada@example.com')")
+        removal = background(schema.uninstall, fresh_dsn)
+        eventually(lambda: value(observer, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'"))
+    result(removal)
+    assert tables(observer) == {"aa_email_suppression", "aa_tenant", "aa_principal"}
 
 
 @pytest.mark.slow
