@@ -13,10 +13,11 @@ begin
   if p_job_ids is not null then
     return 0;
   end if;
-  foreach v_part in array array['deliveries', 'events', 'compact', 'wake'] loop
+  foreach v_part in array array['deliveries', 'orphans', 'events', 'compact', 'wake'] loop
     begin
       case v_part
         when 'deliveries' then v_count := mdm.give_up_deliveries(c_limit);
+        when 'orphans' then v_count := mdm._delete_orphaned_deliveries(c_limit);
         when 'events' then v_count := least(mdm._mark_stranded_events(), c_limit);
         when 'compact' then
           select case when c.o_has_more then c_limit else c.o_deleted end
@@ -35,6 +36,7 @@ end
 $$;
 
 comment on function mdm.settle_outbox(bigint[]) is
-  'Cleanup function of outbox_dispatch. Does the work of give_up_deliveries, compact_outbox and wake_outbox, for at '
-  'most 500 rows each. Also looks at the next 1,000 events, and marks those as dispatched whose open deliveries were '
-  'deleted. Returns the largest of these numbers, or 500 if it should be called again.';
+  'Cleanup function of outbox_dispatch. Calls give_up_deliveries and wake_outbox, and deletes the events whose '
+  'retention has ended and the deliveries whose endpoint is gone, at most 500 rows each. Marks those of the next 1,000 '
+  'events as dispatched that have no open delivery left. Returns the largest of these numbers, or 500 if it should be '
+  'called again.';

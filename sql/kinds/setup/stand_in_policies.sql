@@ -11,6 +11,9 @@ begin
   for v_table in
     select c.oid::regclass as id, case
         when t.parent is null then c_own_rows
+        -- A reader needs the privilege on the parent, and a view of the endpoints shows every tenant's secrets.
+        when t.name = 'aa_webhook_delivery' and pg_get_viewdef('mdm.aa_webhook_endpoint'::regclass) is not null
+          then format('exists (select from mdm.aa_outbox_event p where p.id = %I.event_id and %s)', t.name, c_own_rows)
         else format('exists (select from mdm.%I p where p.id = %I.%I and %s)', t.parent, t.name, t.key, c_own_rows)
       end as condition, policies.drops
     from (values
