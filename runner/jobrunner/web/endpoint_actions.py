@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 from uuid import UUID
 
 from jobrunner.db.queries import webhooks
-from jobrunner.web.forms import Fields, Preview
+from jobrunner.web.forms import Fields, Mistake, Preview
 from jobrunner.web.logins import Login
+
+PAUSED: Final = "An operator has paused this endpoint on purpose."
 
 
 def preview(login: Login, verb: str, fields: Fields) -> Preview:
@@ -17,7 +19,9 @@ def preview(login: Login, verb: str, fields: Fields) -> Preview:
     facts, inputs = [("URL", endpoint.url)], {"reason": ""}
     if verb == "enable-endpoint":
         waiting = f"{endpoint.waiting:,}{' or more' if endpoint.waiting >= webhooks.COUNT_LIMIT else ''}"
-        return Preview("this endpoint", facts=[*facts, ("Waiting deliveries", waiting)], inputs=inputs)
+        facts.append(("Waiting deliveries", waiting))
+        is_paused = endpoint.state == "paused"
+        return Preview("this endpoint", is_paused, facts=facts, warnings=[PAUSED] if is_paused else [], inputs=inputs)
     warnings = webhooks.replay_warnings(endpoint_id, login.ask)
     if verb == "resend-delivery":
         return Preview("this delivery", facts=facts, warnings=warnings, inputs=inputs)
@@ -30,6 +34,9 @@ def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:
     """Change the endpoint. A replay leaves out the deliveries that have died since the confirmation."""
     endpoint_id, event_id, reason = UUID(fields["endpoint"]), _event_id(verb, fields), fields.get("reason") or None
     if verb == "enable-endpoint":
+        if not shown and webhooks.find_endpoint(endpoint_id, login.ask).state == "paused":
+            cause = "Nothing was changed, because it was paused meanwhile. Confirm again to end that pause."
+            raise Mistake({"": cause}, ["reason"])
         return webhooks.describe_enabling(login.act(webhooks.enable_endpoint(endpoint_id, reason)))
     if verb == "resend-delivery":
         resent = login.act(webhooks.resend_deliveries(endpoint_id, reason, event_id=event_id))

@@ -23,6 +23,9 @@ begin
     case
       when not w.enabled and exists (select from mdm.aa_webhook_gone g where g.endpoint_id = w.id) then 'disabled'
       when not w.enabled then 'off'
+      -- A pause after a response counts a failure, and always has an end.
+      when w.paused_until > clock_timestamp() + c_long_pause and (w.failures = 0 or w.paused_until = 'infinity')
+        then 'paused'
       when unsent.deliveries > 0 and greatest(w.failures, unsent.attempts) >= c_failures then 'failing'
       when unsent.deliveries > 0 and w.paused_until > clock_timestamp() + c_long_pause then 'failing'
       else 'ok'

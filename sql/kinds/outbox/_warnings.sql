@@ -24,6 +24,9 @@ as $$
       (e.state = 'failing', 'failing_endpoint', 1, concat_ws(', ', c.waiting, left(e.last_error, 200)),
         'Webhook endpoint %s keeps failing. Repair the consumer or correct its URL. To retry at once, run '
         '"jobrunner webhooks enable %1$s".'),
+      (e.state = 'paused' and e.waiting > 0, 'failing_endpoint', 1, 'paused, ' || c.waiting,
+        'An operator has paused webhook endpoint %s, and its deliveries wait. Once the reason is gone, resume it: '
+        'see docs/built-in-jobs/webhooks.md#pause-an-endpoint.'),
       (e.dead > 0, 'dead_deliveries', e.dead, c.dead,
         'A webhook endpoint has dead deliveries. Fix the cause, then run "jobrunner webhooks replay %s".')
   ) p (applies, name, amount, facts, warning)

@@ -84,7 +84,7 @@ def test_delivery_that_has_died_since_is_not_sent(conn, dsn, arguments):
     make_delivered(conn, endpoint_id, 1)
     make_dead_delivery(conn, endpoint_id)
     said = answer_after(lambda: make_dead_delivery(conn, endpoint_id), dsn, "webhooks", *arguments, str(endpoint_id))
-    assert "to https://acme.example/hooks" in said
+    assert "to https://acme.example/..." in said
     assert states(conn) == ["delivered" if arguments == ["replay"] else "pending", "pending", "dlq"]
 
 

@@ -171,24 +171,35 @@ def test_enabling_an_endpoint_does_not_wait_for_a_locked_delivery(conn, connect,
 
 
 @pytest.mark.parametrize(
-    ("url", "for_admin", "for_monitor"),
+    ("url", "shown"),
     [
-        ("https://user:hid@den@a.example:8443/x?y", "https://...@a.example:8443/x?y", "https://a.example:8443/..."),
-        ("https://hidden@a.example", "https://...@a.example", "https://a.example"),
-        ("https://user:hid/den@a.example/x", "https://...", "https://..."),
-        ("https://user:h@id#den@a.example/x", "https://...", "https://..."),
-        ("https://a.example/x@y", "https://a.example/x@y", "https://a.example/..."),
+        ("https://user:hid@den@a.example:8443/x?y", "https://a.example:8443/..."),
+        ("https://hidden@a.example", "https://a.example"),
+        ("https://user:hid/den@a.example/x", "https://..."),
+        ("https://user:h@id#den@a.example/x", "https://..."),
+        ("https://a.example?token=hidden", "https://a.example/..."),
+        ("https://a.example/x@y", "https://a.example/..."),
     ],
 )
-def test_nobody_sees_the_credentials_of_a_url(conn, connect, tenant, url, for_admin, for_monitor):
+def test_nobody_sees_the_credentials_of_a_url(conn, connect, tenant, url, shown):
     make_endpoint(conn, tenant, url)
     make_event(conn, tenant)
     dispatch(conn, 410)
     give_up_after(conn, "81 hours")
     query = "select url from mdm.list_webhook_endpoints() union all select url from mdm.v_webhook_dlq"
-    assert rows(connect(role="mdm_admin"), query) == [{"url": for_admin}] * 2
-    assert rows(connect(role="mdm_monitor"), query) == [{"url": for_monitor}] * 2
+    assert rows(connect(role="mdm_admin"), query) == [{"url": shown}] * 2
+    assert rows(connect(role="mdm_monitor"), query) == [{"url": shown}] * 2
     assert "hid" not in str(warnings(conn))
+
+
+@pytest.mark.parametrize(("failures", "state", "words"), [(0, "paused", "An operator has"), (1, "failing", "failing")])
+def test_operators_pause_differs_from_one_after_a_failure(conn, tenant, failures, state, words):
+    make_endpoint(conn, tenant)
+    make_event(conn, tenant)
+    dispatch(conn, 500)
+    conn.execute("update mdm.aa_webhook_endpoint set paused_until = now() + '1 hour', failures = %s", [failures])
+    assert call(conn, "list_webhook_endpoints")[0]["state"] == state
+    assert words in value(conn, "select warning from mdm.job_warnings() where name = 'failing_endpoint'")
 
 
 @pytest.mark.parametrize("earlier", [0, 1001])
