@@ -52,14 +52,18 @@ class Browser:
 
     def form(self, path: str) -> dict[str, str]:
         """Open a confirmation, and return the hidden fields of its form."""
-        page = self.get(path).text.partition("<main")[2]
-        return {name: unescape(text) for name, text in re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page)}
+        return hidden_fields(self.get(path).text)
 
     def log_in(self, user: str, password: str = PASSWORD) -> Browser:
         """Log in; it has to succeed."""
         answer = self.post("/login", user=user, password=password, back="/")
         assert answer.status_code == 303, answer.text
         return self
+
+
+def hidden_fields(page: str) -> dict[str, str]:
+    found = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.partition("<main")[2])
+    return {name: unescape(text) for name, text in found}
 
 
 def href(browser: Browser, path: str, label: str) -> str:

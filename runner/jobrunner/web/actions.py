@@ -82,16 +82,16 @@ def _recover(login: Login, verb: str, fields: Fields, shown: Any) -> str:
 
 def _preview_kind(login: Login, verb: str, fields: Fields) -> Preview:
     kind = fields["job_kind"]
-    pause, facts = _present_pause(login, kind)
+    pause, facts = _present_pause(login.ask, kind)
     if verb == "resume":
         return Preview(kind, pause, facts=facts)
     effect = pause_effect(kind, stops_jobs=login.ask(operator.pause_stops_jobs(kind)))
     return Preview(kind, pause, effect, facts, inputs={"hours": "1", "reason": ""}, choices={"hours": PAUSES})
 
 
-def _present_pause(login: Login, name: str) -> tuple[list[Any] | None, list[tuple[str, str]]]:
+def _present_pause(ask: dashboard.Ask, name: str) -> tuple[list[Any] | None, list[tuple[str, str]]]:
     """Return what tells a kind's pause from another, and its description. `extend_pause` may keep moving its end."""
-    for kind in login.ask(dashboard.job_kinds()):
+    for kind in ask(dashboard.job_kinds()):
         if kind.job_kind == name and kind.paused:
             until = timestamp(kind.paused_until) if kind.paused_until else "resumed"
             text = f"until {until}: {kind.paused_reason}" if kind.paused_reason else f"until {until}"
@@ -101,16 +101,20 @@ def _present_pause(login: Login, name: str) -> tuple[list[Any] | None, list[tupl
 
 def _change_kind(login: Login, verb: str, fields: Fields, shown: Any) -> str:
     kind = fields["job_kind"]
-    if _present_pause(login, kind)[0] not in (None, shown):
-        cause = f"Nothing was changed, because {kind} was paused meanwhile. Confirm again to override that pause."
-        raise Mistake({"": cause}, ["hours", "reason"])
+
+    def check(ask: dashboard.Ask) -> None:
+        if _present_pause(ask, kind)[0] not in (None, shown):
+            cause = f"Nothing was changed, because {kind} was paused meanwhile. Confirm again to override that pause."
+            raise Mistake({"": cause}, ["hours", "reason"])
+
     if verb == "pause":
         hours = int(fields.get("hours") or 0)
         until = datetime.now(UTC) + timedelta(hours=hours) if hours else None
         reason = fields.get("reason") or None
-        login.act(operator.pause_kind(job_kind=kind, until=until, reason=reason, actor_principal_id=None))
+        pause = operator.pause_kind(job_kind=kind, until=until, reason=reason, actor_principal_id=None)
+        login.change_setting(kind, pause, check)
         return f"{kind} is paused {PAUSES.get(str(hours or ''), f'for {hours} hours')}."
-    login.act(operator.resume_kind(job_kind=kind, actor_principal_id=None))
+    login.change_setting(kind, operator.resume_kind(job_kind=kind, actor_principal_id=None), check)
     return f"{kind} was resumed."
 
 
@@ -131,7 +135,13 @@ def _end_cool_down(login: Login, verb: str, fields: Fields, shown: Any) -> str:
 
 
 def _preview_schedule(login: Login, verb: str, fields: Fields) -> Preview:
-    return Preview(fields["schedule"])
+    name, tenant_id = fields["schedule"], UUID(fields["tenant_id"]) if fields.get("tenant_id") else None
+    for each in login.ask(dashboard.job_schedules(name, tenant_id=tenant_id)) if verb == "run-schedule" else ():
+        is_open = not each.overlap and each.last_status in ("pending", "running")
+        if is_open and (each.name, each.tenant_id) == (name, tenant_id):
+            cause = f"Its job {each.last_job_id} has not ended, and runs may not overlap. Wait for it, or cancel it."
+            return Preview(name, warnings=[cause], is_empty=True)
+    return Preview(name)
 
 
 def _change_schedule(login: Login, verb: str, fields: Fields, shown: Any) -> str:
@@ -198,7 +208,10 @@ ACTIONS: Final[dict[str, Action]] = {
         "Run", "run_schedule", "Enqueues one job now. The next regular run is not affected.", *ON_SCHEDULE
     ),
     "enable-endpoint": Action(
-        "Enable", "enable_webhook_endpoint", "It gets its waiting deliveries, and new events.", *ON_ENDPOINT
+        "Enable",
+        "enable_webhook_endpoint",
+        "Any pause ends. It gets its waiting deliveries at once, and new events.",
+        *ON_ENDPOINT,
     ),
     "replay-deliveries": Action(
         "Replay",

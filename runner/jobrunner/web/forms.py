@@ -28,6 +28,7 @@ class Preview:
     notes: Sequence[str] = ()
     inputs: Mapping[str, str] = field(default_factory=dict)  # the fields to fill in, with their initial text
     choices: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # field -> value -> label
+    bursts: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # field -> that of its rate, and its default
     missed_wait: str | None = None
     is_empty: bool = False
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 from uuid import UUID
 
@@ -10,6 +10,7 @@ import psycopg
 
 from jobrunner.db.call import Call
 from jobrunner.db.queries import limits
+from jobrunner.db.queries.dashboard import Ask
 from jobrunner.errors import UsageError
 from jobrunner.settings import RATE_OF_BURST
 from jobrunner.util.durations import parse_rate
@@ -18,54 +19,92 @@ from jobrunner.web.logins import Login
 
 FIELDS: Final = {"limit": limits.TENANT_LIMITS, "limit-kind": limits.KIND_LIMITS, "limit-shared": limits.LIMITS}
 DEFAULT_BURST: Final = 20  # of set_tenant_limit
+PER_RUNNER: Final = (
+    "Each runner counts this rate and burst by itself, so two runners allow twice as much, and only Python runners obey"
+    " it. To count across all runners, first give {} a rate for each tenant."
+)
 
 
 def preview(login: Login, verb: str, fields: Fields) -> Preview:
     """Show the present limits. Raises UsageError for an unknown name."""
-    stored = _stored(login, verb, fields)
-    texts = _texts(login, verb, fields, stored)
+    stored = _stored(login.ask, verb, fields)
+    texts = _texts(login.ask, verb, fields)
     shared = {each.name: each.name for each in login.ask(limits.shared_limits())} if "shared_limit" in texts else {}
     if not shared:
         texts.pop("shared_limit", None)
-    return Preview(stored.name, texts, inputs=texts, choices={"shared_limit": {"": "none"} | shared})
+    bursts = {burst: (rate, "one second's worth of") for burst, rate in RATE_OF_BURST.items()}
+    is_per_runner = False
+    if verb == "limit":
+        bursts = {"burst": ("max_rate", str(stored.burst_per_tenant or DEFAULT_BURST))}
+        is_per_runner = not (stored.is_shared or stored.shared_limit or stored.max_rate_per_tenant)
+    return Preview(
+        stored.name,
+        texts,
+        notes=[PER_RUNNER.format(stored.name)] if is_per_runner else [],
+        inputs=texts,
+        choices={"shared_limit": {"": "none"} | shared},
+        bursts=bursts,
+    )
 
 
 def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:
-    """Store the fields whose text differs from what the form showed. Raises Mistake."""
-    stored = _stored(login, verb, fields)
+    """Store the fields whose text differs from what the form showed, unless a colleague has too. Raises Mistake."""
+    stored = _stored(login.ask, verb, fields)
     typed = {name: fields[name].strip() for name in FIELDS[verb] if name in fields}
     changes = {name: text for name, text in typed.items() if text != shown.get(name, "")}
     if not changes:
         return "Nothing was changed."
+
+    def check(ask: Ask) -> None:
+        if conflicts := _conflicts(shown, changes, _texts(ask, verb, fields)):
+            raise Mistake(conflicts, list(changes))
+
     try:
-        notices = login.act_with_notices(_change(login, verb, fields, stored, changes))
+        notices = login.change_setting(stored.name, _change(login, verb, fields, stored, changes), check)
+    except Mistake:
+        raise
     except (UsageError, psycopg.Error) as error:
         whole = {"": cause_of(error)}
-        raise Mistake(_causes(login, verb, fields, stored, changes) or whole, list(changes)) from error
+        causes = _causes(login, verb, fields, stored, changes) or whole
+        # The form that comes back starts from the present values, so it is the last chance to tell.
+        for name, conflict in _conflicts(shown, changes, _texts(login.ask, verb, fields)).items():
+            causes[name] = f"{causes.get(name, '')} {conflict}".lstrip()
+        raise Mistake(causes, list(changes)) from error
     if verb == "limit":
-        return " ".join([_describe_tenant_limits(stored, changes, _texts(login, verb, fields, stored)), *notices])
+        return " ".join([_describe_tenant_limits(stored, changes, _texts(login.ask, verb, fields)), *notices])
     said = f"The limits of {stored.name} were changed."
     if joined := changes.get("shared_limit"):
         said += f" Its own limits and those of its tenants still apply, but cannot exceed {joined}."
     return " ".join([said, *notices])
 
 
-def _stored(login: Login, verb: str, fields: Fields) -> Any:
+def _conflicts(shown: Mapping[str, str], changes: Fields, now: Fields) -> dict[str, str]:
+    """Return a sentence for each edited field that somebody else has given another value meanwhile."""
+    return {
+        name: f"Somebody has changed this from {shown.get(name) or 'none'} to {now[name] or 'none'} meanwhile."
+        " Nothing was saved: confirm again to replace their value."
+        for name, text in changes.items()
+        if now[name] not in (shown.get(name, ""), text)
+    }
+
+
+def _stored(ask: Ask, verb: str, fields: Fields) -> Any:
     """Return the limits of the kind or shared limit that a form is about."""
     is_shared = verb == "limit-shared" or (verb == "limit" and "limit_name" in fields)
     name = fields["limit_name" if is_shared else "job_kind"]
-    stored = login.ask(limits.limits_of(name))
+    stored = ask(limits.limits_of(name))
     if stored is None or stored.is_shared != is_shared:
         raise UsageError(f"There is no {'shared limit' if is_shared else 'kind'} named {name}.")
     return stored
 
 
-def _texts(login: Login, verb: str, fields: Fields, stored: Any) -> dict[str, str]:
+def _texts(ask: Ask, verb: str, fields: Fields) -> dict[str, str]:
     """Return the fields of the form with their present values."""
+    stored = _stored(ask, verb, fields)
     values: Iterable[object]
     if verb == "limit":
         tenant_id = UUID(fields["tenant"])
-        own = [each for each in login.ask(limits.tenant_limits(stored.name)) if each.tenant_id == tenant_id]
+        own = [each for each in ask(limits.tenant_limits(stored.name)) if each.tenant_id == tenant_id]
         values = (own[0].max_running, limits.format_rate(own[0].rps), own[0].burst) if own else (None, None, None)
     else:
         values = [getattr(stored, name) for name in FIELDS[verb]]
@@ -77,7 +116,7 @@ def _change(login: Login, verb: str, fields: Fields, stored: Any, changes: Field
         return limits.set_limits(stored.name, stored, changes)
     texts = dict(changes)
     if "burst" in texts:
-        texts.setdefault("max_rate", _texts(login, verb, fields, stored)["max_rate"])
+        texts.setdefault("max_rate", _texts(login.ask, verb, fields)["max_rate"])
         has_rate, has_burst = (texts[name].lower() not in limits.NO_LIMIT for name in ("max_rate", "burst"))
         if has_burst and not has_rate:
             raise UsageError("a burst needs a rate: fill in both, or leave both empty")

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from dataclasses import replace
 from importlib.resources import files
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import psycopg
 from starlette.responses import RedirectResponse, Response
@@ -15,7 +17,7 @@ from jobrunner.client.server_error import server_error
 from jobrunner.db.call import explain, first_line
 from jobrunner.errors import JobrunnerError
 from jobrunner.logs import event
-from jobrunner.web import actions, confirmations, views
+from jobrunner.web import actions, confirmations, search, views
 from jobrunner.web.logins import Login
 from jobrunner.web.render import local_path, render
 from jobrunner.web.visit import ACTION_BYTES, FORM_BYTES, Visit
@@ -114,7 +116,7 @@ def failure(visit: Visit, error: Exception, login: Login | None = None) -> Respo
 
 def _status_and_text(visit: Visit, error: Exception) -> tuple[int, str]:
     if isinstance(error, BAD_INPUT):
-        return 400, "The URL or form has a missing or invalid value. Go back and try again."
+        return 400, "The URL or form has a missing or invalid value."
     if not isinstance(error, psycopg.Error):
         return 404 if isinstance(error, views.Missing) else 400, str(error)
     state = error.sqlstate or ("22" if isinstance(error, psycopg.DataError) else "")
@@ -134,8 +136,23 @@ def rejection(visit: Visit, status: int) -> Response:
 
 
 def trouble(visit: Visit, status: int, text: str, login: Login | None = None) -> Response:
-    """Show an error page; with a login, it has the navigation."""
-    return _render(visit, login, "trouble.html", status, text=text, number=status)
+    """Show an error page, which leads back. With a login, it has the navigation, and keeps a search for jobs."""
+    values: dict[str, Any] = {"back": came_from(visit), "is_preview": visit.is_action and not visit.is_post}
+    if login is not None and visit.path == "/jobs" and status in (400, 504):
+        with suppress(psycopg.Error):
+            values |= search.form_values(login, visit.fields)
+    return _render(visit, login, "trouble.html", status, text=text, number=status, **values)
+
+
+def came_from(visit: Visit) -> str:
+    """Return the page that has led to a visit: the one that its form names, the referrer, or the list above it."""
+    referrer = ""
+    with suppress(ValueError):
+        referrer = urlsplit(visit.headers.get("referer", ""))._replace(scheme="", netloc="").geturl()
+    for page in (visit.fields.get("back", ""), referrer.removeprefix(visit.root), f"/{visit.path.split('/')[1]}"):
+        if page != visit.here and not page.startswith("/act/") and _route(page.partition("?")[0]):
+            return local_path(page)
+    return "/"
 
 
 def _route(path: str) -> tuple[views.View, dict[str, str]] | None:
@@ -180,8 +197,8 @@ def _render(visit: Visit, login: Login | None, template: str, code: int, **value
         "here": visit.here,
         "live": not visit.cookie(STILL),
         "is_outage": code >= 500,
-        # Without a login, only an outage may pass by itself.
-        "refreshable": not visit.is_action and (code == 503 if login is None else code != 504),
+        # A mistake does not pass by itself. Without a login, only an outage may.
+        "refreshable": not visit.is_action and (code == 503 if login is None else code not in (400, 404, 504)),
     }
     if login is not None:
         page |= {"who": login.who, "user": login.user, "may": actions.allowed(login), "said": None}

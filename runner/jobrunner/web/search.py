@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
+from uuid import UUID
 
-from psycopg.errors import QueryCanceled
+from psycopg.errors import DatabaseError, QueryCanceled
 
-from jobrunner.db.queries.dashboard import search_jobs
+from jobrunner.db.queries.dashboard import find_imports, job_kinds, search_jobs
 from jobrunner.errors import UsageError
 from jobrunner.formatting import instant
+from jobrunner.web import imports
 from jobrunner.web.logins import Login
 
 PAGE_SIZE: Final = 50
@@ -41,6 +43,7 @@ class Page:
     jobs: list[Any]
     next_key: str | None
     timed_out: bool
+    imports: Sequence[Any] = ()  # found by their file's name, which their jobs do not have
 
 
 def filter_of(fields: Mapping[str, str]) -> dict[str, Any]:
@@ -49,8 +52,26 @@ def filter_of(fields: Mapping[str, str]) -> dict[str, Any]:
     return filter | {key: instant(filter[key], past=True).isoformat() for key in TIME_KEYS if key in filter}
 
 
-def find(login: Login, fields: Mapping[str, str]) -> Page:
-    """Read one page. The first responds quickly; a continued search takes more time."""
+def tenant_of(fields: Mapping[str, str]) -> UUID | None:
+    """Return the tenant of a search whose fields have passed `tenancy.choose`."""
+    tenant = fields.get("tenant") or fields.get("tenant_id")
+    return UUID(tenant) if tenant else None
+
+
+def form_values(login: Login, fields: Mapping[str, str]) -> dict[str, Any]:
+    """Return what job_search.html needs to show these fields."""
+    return {
+        "form": {key: text for key, text in fields.items() if text or key == "similar_error"},
+        "all_kinds": [kind.job_kind for kind in login.ask_seldom(job_kinds())],
+        "scopes": SCOPES,
+    }
+
+
+def find(login: Login, fields: Mapping[str, str], *, is_text: bool = False) -> Page:
+    """Read one page. The first responds quickly; a continued search takes more time.
+
+    With `is_text`, an equals sign in the query does not follow an argument's name.
+    """
     filter = filter_of(fields) | {key: fields[key] for key in GROUP_KEYS if fields.get(key)}
     filter |= {key: True for key in STATE_KEYS if fields.get(key)}
     if fields.get("no_tenant"):
@@ -59,7 +80,8 @@ def find(login: Login, fields: Mapping[str, str]) -> Page:
     scope = fields.get("in", "")
     before = json.loads(fields["before"]) if fields.get("before") else None
     budget = FIRST_SECONDS if before is None else FURTHER_SECONDS
-    rows = login.ask(search_jobs(filter | _terms(query, scope), limit=PAGE_SIZE, before=before, budget_seconds=budget))
+    terms = {"text": query} if is_text else _terms(query, scope)
+    rows = login.ask(search_jobs(filter | terms, limit=PAGE_SIZE, before=before, budget_seconds=budget))
     timed_out = bool(rows) and rows[-1].job_id is None
     next_key = json.dumps(rows[-1].key) if timed_out or len(rows) == PAGE_SIZE else None
     if query and not scope and before is None and next_key:
@@ -67,7 +89,16 @@ def find(login: Login, fields: Mapping[str, str]) -> Page:
         with suppress(QueryCanceled):  # it takes a probe for each tenant and kind
             rows += login.ask(search_jobs(filter | {"idempotency_key": query}, limit=PAGE_SIZE, budget_seconds=0))
     jobs = {row.job_id: row for row in rows if row.job_id is not None}
-    return Page(list(jobs.values()), next_key, timed_out)
+    return Page(list(jobs.values()), next_key, timed_out, _imports(login, fields, query) if query and not scope else ())
+
+
+def _imports(login: Login, fields: Mapping[str, str], text: str) -> Sequence[Any]:
+    """The table may be a platform's own. If it is slow or unreadable, the jobs still appear."""
+    is_wanted = fields.get("job_kind", "") in ("", imports.KIND) and not fields.get("no_tenant")
+    if is_wanted and "find_imports" in login.who.may:
+        with suppress(DatabaseError):
+            return login.ask(find_imports(text, tenant_of(fields)))
+    return ()
 
 
 def _terms(query: str, scope: str) -> dict[str, Any]:

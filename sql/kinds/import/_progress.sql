@@ -12,6 +12,7 @@ returns void
 language plpgsql
 as $$
 declare
+  c_count constant text := 'FM9,999,999,990';
   v_total int := coalesce(p_total, (mdm.get_step(p_job_id, p_lease_no, 'progress') ->> 'total')::int);
   v_import mdm.aa_import;
   v_progress jsonb;
@@ -20,7 +21,8 @@ begin
   v_progress := jsonb_build_object(
     'done', v_import.rows_imported + v_import.rows_rejected,
     'total', greatest(v_total, v_import.rows_total, v_import.rows_imported + v_import.rows_rejected),
-    'note', format('%s stored, %s rejected', v_import.rows_imported, v_import.rows_rejected));
+    'note', format('%s stored, %s rejected',
+      to_char(v_import.rows_imported, c_count), to_char(v_import.rows_rejected, c_count)));
   if p_locked_row is not null then
     v_progress := v_progress || jsonb_build_object(
       'locked_row', p_locked_row,

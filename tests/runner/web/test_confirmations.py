@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from browser import ADMIN, Browser
+from browser import ADMIN, Browser, hidden_fields
 from factories.dashboard import bind
 from factories.jobs import (
     age,
@@ -320,8 +320,8 @@ def test_two_confirmations_both_work_and_an_edited_one_does_not(admin, conn):
 def test_refusal_is_repeated_although_its_cause_is_gone(admin, conn):
     call(conn, "set_schedule", name="nightly", cron=YEARLY, job_kind="reindex")
     call(conn, "alter_schedule", name="nightly", settings={"overlap": False})
-    call(conn, "run_schedule", name="nightly")
     form = opened(admin, "run-schedule", {"schedule": "nightly"})
+    call(conn, "run_schedule", name="nightly")
     assert "has not finished" in admin.post("/act/run-schedule", **form).text
     finish(conn, claim_one(conn))
     assert "has not finished" in admin.post("/act/run-schedule", **form).text
@@ -358,6 +358,50 @@ def test_limit_form_keeps_what_a_colleague_has_changed_also_after_a_mistake(admi
     send_form(admin, "limit-kind", form, form_id=admin.form("/act/limit-kind?job_kind=sms")["form_id"])
     stored = rows(conn, "select max_rate, max_running from mdm.v_job_kind where job_kind = 'sms'")
     assert stored == [{"max_rate": "1/s", "max_running": 4}]
+
+
+@pytest.mark.parametrize("mistake", [{}, {"max_running": "many"}])
+@pytest.mark.parametrize("verb", ["limit-kind", "limit-shared", "limit"])
+def test_limit_form_asks_before_it_replaces_a_colleagues_value(admin, conn, verb, mistake):
+    call(conn, "set_shared_limit", name="api")
+    target = {"limit_name": "api"} if verb == "limit-shared" else {"job_kind": make_kind(conn, "sms")}
+    target |= {"tenant": make_tenant(conn)} if verb == "limit" else {}
+    form = opened(admin, verb, target)
+    send_form(admin, verb, opened(admin, verb, target), max_rate="1/min")
+    before = every_row(conn)
+    again = admin.post(f"/act/{verb}", **form, max_rate="5/s", **mistake).text
+    assert "Somebody has changed this from none to 1/m meanwhile" in again
+    assert '"max_rate" value="5/s"' in again
+    assert every_row(conn) == before
+    send_form(admin, verb, form | hidden_fields(again), max_rate="5/s")
+    assert '"max_rate" value="5/s"' in admin.get(f"/act/{verb}?{urlencode(target)}").text
+
+
+@pytest.mark.parametrize("is_form", [True, False])
+def test_limit_form_sees_a_change_that_commits_while_it_is_sent(admin, conn, is_form):
+    make_kind(conn, "sms", max_rate="1/s")
+    form = opened(admin, "limit-kind", {"job_kind": "sms"})
+    with ThreadPoolExecutor() as pool:
+        with conn.transaction():
+            if is_form:  # it has made its check, and has yet to write
+                call(conn, "put_value", name="jobrunner.form.sms", value=b"")
+            else:
+                make_kind(conn, "sms", max_rate="1/m")
+            answer = pool.submit(admin.post, "/act/limit-kind", **form, max_rate="5/s")
+            eventually(lambda: value(conn, "select exists (select from pg_locks where not granted)"))
+            make_kind(conn, "sms", max_rate="1/m")
+        assert "changed this from 1/s to 1/m" in answer.result().text
+
+
+def test_limit_forms_say_what_a_rate_will_allow(admin, conn):
+    make_kind(conn, "sms", max_rate="20/s", burst=100)
+    assert "Up to 100 jobs may start at once, however low the rate" in admin.text("/act/limit-kind?job_kind=sms")
+    path = f"/act/limit?job_kind=sms&tenant={make_tenant(conn)}"
+    assert "Up to 20 jobs may start at once" in admin.text(path)
+    assert "Each runner counts this rate" in admin.text(path)
+    make_kind(conn, "sms", max_rate_per_tenant="2/s", burst_per_tenant=7)
+    assert "Up to 7 jobs may start at once" in admin.text(path)
+    assert "Each runner" not in admin.text(path)
 
 
 @pytest.mark.parametrize(
@@ -419,7 +463,7 @@ def test_endpoint_confirmations_show_the_url_and_the_count(admin, conn):
     ):
         page = admin.text(f"/act/{verb}endpoint={endpoint_id}")
         assert text in page
-        assert URL in page
+        assert "https://acme.example/..." in page
     form = opened(admin, "replay-deliveries", {"endpoint": endpoint_id})
     conn.execute("update mdm.aa_webhook_delivery set completed_at = now() where event_id = %s", [events[0]])
     assert "2 deliveries replayed. Skipped, because" in send_form(admin, "replay-deliveries", form)

@@ -8,6 +8,16 @@ document.addEventListener("change", ({ target }) => {
   all.checked = boxes().every((box) => box.checked);
 });
 
+// Below a rate and its burst, a form says what the typed values will allow.
+function showAllowances() {
+  for (const copy of document.querySelectorAll("[data-field]")) {
+    const text = copy.closest("form").elements[copy.dataset.field].value.trim();
+    copy.textContent = text || copy.dataset.empty;
+    if (copy.dataset.field.includes("rate")) copy.parentElement.hidden = ["", "none"].includes(text.toLowerCase());
+  }
+}
+for (const name of ["input", "pageshow"]) addEventListener(name, showAllowances);
+
 const OVERDUE_MS = 15_000; // three refreshes
 const OVERLOAD_PAUSE_MS = 30_000;
 const LABELS = { live: "Live", off: "Live off", paused: "Paused", stale: "Out of date" };
@@ -79,7 +89,10 @@ document.addEventListener("htmx:after:request", (event) => {
   // A refresh replaces only <main>, and a page that was opened during an outage lacks the rest.
   if (["header", ".live"].some((part) => page.querySelector(part) && !document.querySelector(part))) location.reload();
   if (!page.querySelector(".live")) document.querySelector(".live")?.remove();
-  if (!page.querySelector("header")) document.getElementById("result")?.remove(); // the session has ended
+  if (!page.querySelector("header")) { // the session has ended
+    document.querySelectorAll("header, #result").forEach((part) => part.remove());
+    document.title = page.title;
+  }
 });
 
 document.addEventListener("htmx:error", () => (problem = NO_ANSWER));
