@@ -51,7 +51,7 @@ create table mdm.ddm_entity_type (id uuid primary key, type_key text, is_externa
 create table mdm.ddm_entity (
   id uuid primary key default gen_random_uuid(), tenant_id uuid, entity_type_id uuid, entity_key text, attributes jsonb,
   search_vector tsvector, updated_at timestamptz, created_by uuid not null, deleted_at timestamptz);
-create unique index on mdm.ddm_entity (tenant_id, entity_type_id, entity_key) where deleted_at is null;
+create unique index on mdm.ddm_entity (tenant_id, entity_type_id, entity_key) where created_by is not null;
 create table mdm.blocked_address (address text);
 """
 DECISIONS = """
@@ -82,7 +82,7 @@ CURABLE_BY_HEADING = {
     "All built-in kinds": ["view mdm.v_webhook_dlq has a name reserved"],
     "bulk_import": [
         "column mdm.ddm_entity.created_by is mandatory",
-        "table mdm.ddm_entity lacks a unique index on (tenant_id, entity_type_id, entity_key), for all rows",
+        "table mdm.ddm_entity lacks a unique index on (tenant_id, entity_type_id, entity_key). That would",
     ],
     "email_send": [
         "mdm.aa_email_suppression is missing",

@@ -28,6 +28,7 @@ begin
   from (
     select a.entity_type_id, a.attribute_key, a.index_status
     from mdm.ddm_entity_type_attribute a
+    join mdm._is_live(a) live on live
     where (a.entity_type_id, a.attribute_key) > (c_after_type, c_after_key)
     order by a.entity_type_id, a.attribute_key
     limit c_limit) b;
@@ -47,6 +48,7 @@ begin
     cross join lateral (
       select
       from mdm.ddm_entity_type_attribute h
+      join mdm._is_live(h) live on live
       where h.entity_type_id = s.type_id
         and h.attribute_key = s.key
         and h.index_status = 'building'
@@ -59,7 +61,8 @@ begin
     index_error = coalesce(a.index_error, 'the index job ended without a result')
   from abandoned b
   where a.entity_type_id = b.type_id
-    and a.attribute_key = b.key;
+    and a.attribute_key = b.key
+    and a.index_status = 'building';
   get diagnostics v_count = row_count;
   return greatest(v_count, v_dead.o_min_result);
 end
@@ -77,33 +80,39 @@ set jit = off
 as $$
 declare
   c_limit constant int := 1000;
-  c_after constant text := coalesce(mdm._read_position('types') ->> 'key', '');
+  c_after constant uuid := coalesce(
+    (mdm._read_position('types') ->> 'id')::uuid, '00000000-0000-0000-0000-000000000000');
   v_dead record;
-  v_keys text[];
-  v_last_key text;
+  v_ids uuid[];
+  v_last_id uuid;
   v_count int;
 begin
   v_dead := mdm._take_dead_jobs('gin_backfill');
-  select array_agg(b.type_key::text) filter (where b.gin_index_status = 'building'), (array_agg(b.type_key))[c_limit]
-  into v_keys, v_last_key
+  select array_agg(b.id) filter (where b.gin_index_status = 'building'), (array_agg(b.id))[c_limit]
+  into v_ids, v_last_id
   from (
-    select t.type_key, t.gin_index_status
+    select t.id, t.gin_index_status
     from mdm.ddm_entity_type t
-    where t.type_key > c_after
-    order by t.type_key
+    where t.id > c_after
+    order by t.id
     limit c_limit) b;
-  perform mdm._save_position('types', jsonb_build_object('key', v_last_key));
+  perform mdm._save_position('types', jsonb_build_object('id', v_last_id));
 
-  v_keys := v_keys || array(select j.payload ->> 'type_key' from mdm.aa_job j where j.id = any (v_dead.o_ids));
+  -- The type of a dead job that has only the key waits for its round.
+  v_ids := v_ids
+    || array(select mdm._uuid_of(j.payload ->> 'entity_type_id') from mdm.aa_job j where j.id = any (v_dead.o_ids));
+  with busy as materialized (
+    select coalesce(mdm._uuid_of(o.payload ->> 'entity_type_id')::text, o.payload ->> 'type_key', '') as name
+    from mdm._open_payloads('gin_backfill') o (payload))
   update mdm.ddm_entity_type t
   set gin_index_status = 'failed'
   where t.id = any (array(
     select h.id
     from mdm.ddm_entity_type h
-    where h.type_key = any (v_keys)
+    where h.id = any (v_ids)
       and h.gin_index_status = 'building'
-      and h.type_key not in (
-        select concat(o.payload ->> 'type_key') from mdm._open_payloads('gin_backfill') o (payload))
+      and h.id::text not in (select b.name from busy b)
+      and h.type_key not in (select b.name from busy b)
     for no key update skip locked));
   get diagnostics v_count = row_count;
   return greatest(v_count, v_dead.o_min_result);

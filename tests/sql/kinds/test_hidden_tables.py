@@ -29,7 +29,7 @@ def test_import_neither_ends_nor_rejects_rows_while_its_entities_are_hidden(conn
     claimed = uploads.claimed_import(conn)
     while uploads.chunk(conn, claimed, 2) == (0, 0, False):  # the first steps only prepare
         pass
-    for table in "ddm_entity", "aa_import_row", "ddm_entity_type_attribute", "aa_import":
+    for table in "ddm_entity", "aa_import_row", "ddm_entity_type", "ddm_entity_type_attribute", "aa_import":
         with hidden(conn, table), refused("MJ007", match=f"hides rows of mdm.{table} "):
             uploads.chunk(conn, claimed, 2)
     uploads.run_chunks(conn, claimed)

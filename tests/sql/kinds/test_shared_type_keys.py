@@ -1,4 +1,4 @@
-"""Where two entity types have one key, whatever looks a type up by that key refuses."""
+"""Where two shared entity types have one key, whatever looks a type up by that key refuses."""
 
 from __future__ import annotations
 
@@ -59,6 +59,6 @@ def test_maintenance_of_indexes_accepts_a_shared_key(platform):
 def test_import_refuses_a_shared_key_and_keeps_the_transaction(platform, tenant, tmp_path):
     file = tmp_path / "cities.csv"
     file.write_text("code\nBER\n", encoding="utf-8")
-    with pytest.raises(ImportFileError, match=rf"{AMBIGUOUS}\. Make type_key unique"):
+    with pytest.raises(ImportFileError, match=rf"{AMBIGUOUS}\. Pass the ID"):
         import_file(platform, file, tenant=tenant, entity_type="city", key="code")
     assert value(platform, "select count(*) from mdm.aa_import") == 0
