@@ -54,20 +54,44 @@ def blocking_pids(conn: Connection, pid: int) -> list[int]:
     return sorted(set(pids))
 
 
-def limit_session(conn: Connection, *, lock_timeout_seconds: float, statement_timeout_seconds: float) -> None:
-    """Set what the DDL depends on, whatever the role or the database says."""
-    conn.execute(
-        """select set_config('lock_timeout', %s, false), set_config('statement_timeout', %s, false),
+def limit_session(conn: Connection, *, lock_timeout_seconds: float, statement_timeout_seconds: float) -> int:
+    """Set what the DDL depends on, whatever the role or the database says. Returns the backend's pid."""
+    [pid] = conn.cursor(row_factory=scalar_row).execute(
+        """select pg_backend_pid(), set_config('lock_timeout', %s, false), set_config('statement_timeout', %s, false),
              set_config('standard_conforming_strings', 'on', false),
              set_config('default_transaction_isolation', 'read committed', false)""",
         (_milliseconds(lock_timeout_seconds), _milliseconds(statement_timeout_seconds)),
     )
+    return int(pid)
 
 
 def lock_index_builds(conn: Connection) -> bool:
     """Take the lock of index builds for the session; False when another session has it. MJ007 without the rights."""
     [has_lock] = conn.cursor(row_factory=scalar_row).execute("select mdm.lock_index_builds()")
     return bool(has_lock)
+
+
+def lock_index_builds_in_transaction(conn: Connection) -> bool:
+    """Begin a transaction, and move the lock from the session to it, so that it ends however the client does.
+
+    The transaction keeps no snapshot, for which the build would wait, and no lock on a table.
+    """
+    conn.execute(
+        """begin isolation level read committed;
+           select set_config(s.name, '0', true)
+           from pg_catalog.pg_settings s
+           where s.name in ('idle_in_transaction_session_timeout', 'transaction_timeout');
+           savepoint locking"""
+    )
+    has_lock = lock_index_builds(conn)
+    conn.execute(
+        """rollback to savepoint locking;
+           select pg_try_advisory_xact_lock(l.classid::int, l.objid::int)
+           from pg_catalog.pg_locks l
+           where l.locktype = 'advisory' and l.objsubid = 2 and l.pid = pg_backend_pid();
+           select pg_advisory_unlock_all()"""
+    )
+    return has_lock
 
 
 def unlock_index_builds(conn: Connection) -> None:
