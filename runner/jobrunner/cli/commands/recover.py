@@ -11,9 +11,10 @@ from jobrunner.cli.common import AsJson, Dsn, Yes
 from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import show
 from jobrunner.cli.session import open_session
+from jobrunner.db.queries.inspect import is_standby
 from jobrunner.db.queries.operator import job_runners, still_silent, vanished_runner, vanished_runners
 from jobrunner.db.queries.supervisor import recover_runner
-from jobrunner.errors import UsageError
+from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.formatting import process
 
 
@@ -31,6 +32,8 @@ def recover(
     if every == bool(runners):
         raise UsageError("name the runners to recover, or pass --all instead")
     with open_session(dsn, "mdm_admin") as session:
+        if session.run(is_standby()):
+            raise JobrunnerError("this server is a standby, which does not know the runners: connect to the primary")
         listed = session.run(vanished_runners() if every else job_runners())
         found = listed if every else [vanished_runner(listed, name) for name in dict.fromkeys(runners or ())]
         say_none(found, "no runner has vanished")

@@ -47,8 +47,8 @@ def status(
     if sys.stdout.isatty():
         typer.echo("")
     for line in health or ():
-        if line.item == "workers":
-            typer.echo(f"workers: {line.value}")
+        if line.item == "workers" or (line.subject, line.item) == ("(server)", "standby"):
+            typer.echo(f"{line.item}: {line.value}")
     if cooling:
         typer.echo(f"cool-downs: {cooling[0].total}, see `jobrunner cool-downs`")
     if warnings:

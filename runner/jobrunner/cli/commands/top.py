@@ -13,6 +13,7 @@ import typer
 from jobrunner.cli.common import AsJson, Dsn, seconds
 from jobrunner.cli.output import show, show_json, table
 from jobrunner.cli.session import open_session
+from jobrunner.db.queries.inspect import is_standby
 from jobrunner.db.queries.operator import job_overview, job_runners, list_jobs
 from jobrunner.db.session import Session
 from jobrunner.formatting import process, span
@@ -85,7 +86,10 @@ def look(session: Session) -> Iterator[Part]:
         )
         for each in session.run(job_runners())
     ]
-    yield Part("runners", ["runner", "jobs", "free", "stuck", "longest", "seen", "kinds"], runners)
+    note = (
+        "a standby knows only the runners that have jobs, and its data may be old" if session.run(is_standby()) else ""
+    )
+    yield Part("runners", ["runner", "jobs", "free", "stuck", "longest", "seen", "kinds"], runners, note)
 
 
 def _watch(session: Session, every: float) -> None:
