@@ -23,10 +23,15 @@ declare
   v_ids uuid[];
   v_events bigint[];
 begin
-  if not mdm._is_stand_in('aa_webhook_delivery') or exists (
+  if not exists (
     select
-    from pg_catalog.pg_constraint c
-    where c.conrelid = 'mdm.aa_webhook_delivery'::regclass and c.confrelid = 'mdm.aa_webhook_endpoint'::regclass)
+    from pg_catalog.pg_class t
+    where t.oid = 'mdm.aa_webhook_delivery'::regclass
+      and pg_get_userbyid(t.relowner) = 'mdm_platform'
+      and not exists (
+        select
+        from pg_catalog.pg_constraint c
+        where c.conrelid = t.oid and c.confrelid = 'mdm.aa_webhook_endpoint'::regclass))
   then
     return 0;
   end if;
