@@ -177,6 +177,22 @@ def test_named_person_is_recorded_beside_the_login(conn: Connection) -> None:
     assert (named["session_role"], named["actor_principal_id"]) == (plain["session_role"], plain["actor_principal_id"])
 
 
+@pytest.mark.parametrize("act", [act for act, role in ACTS if role == "mdm_producer"])
+def test_enqueue_records_the_named_person(conn: Connection, connect: Callable[..., Connection], act: Act) -> None:
+    producer = connect(role="mdm_producer")
+    producer.execute("set mdm.on_behalf_of = 'ada'")
+    row = audit(conn, act(conn, producer, {}))[-1]
+    assert row["payload"]["on_behalf_of"] == "ada"
+    assert row["payload"]["job_kind"] == "reindex"
+
+
+def test_timeline_names_the_person_whose_write_fired_a_trigger(conn: Connection, tenant: UUID) -> None:
+    conn.execute("set mdm.on_behalf_of = 'ada'")
+    conn.execute("insert into mdm.ddm_attachment (tenant_id, storage_key) values (%s, 'a')", [tenant])
+    [event] = call(conn, "job_timeline", job_id=value(conn, "select id from mdm.aa_job"))
+    assert f"{conn.info.user} on behalf of ada" in event.values()
+
+
 def test_audit_works_with_two_principals_for_one_login(fresh_dsn: str, connect: Callable[..., Connection]) -> None:
     """A platform's own table of principals may have no unique names."""
     conn = connect(dsn=fresh_dsn)
