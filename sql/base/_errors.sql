@@ -58,3 +58,39 @@ begin
   return p_limit;
 end
 $$;
+
+-- Returns a problem with its remedy if the audit log demands an actor, and the principal "unknown" is missing.
+-- A platform's database loses that row in a dump without data. The stored form of a view says which column of its table
+-- it shows. A trigger that names the column probably fills it: 66 stands for BEFORE or INSTEAD OF.
+create or replace function mdm._missing_principal()
+returns table (o_problem text, o_remedy text)
+language plpgsql
+stable
+parallel safe
+set search_path = pg_catalog, pg_temp
+as $$
+begin
+  return query
+  with actor as (
+    select a.attrelid, a.attname, a.attnotnull or t.typnotnull as is_mandatory
+    from pg_attribute o
+    left join pg_rewrite r on r.ev_class = o.attrelid and r.rulename = '_RETURN'
+    cross join regexp_match(r.ev_action::text,
+      ':resname actor_principal_id :ressortgroupref [0-9]+ :resorigtbl ([0-9]+) :resorigcol ([0-9]+)') m (origin)
+    cross join lateral (values (o.attrelid, o.attnum), (m.origin[1]::oid, m.origin[2]::int2)) c (relation, number)
+    join pg_attribute a on a.attrelid = c.relation and a.attnum = c.number
+    join pg_type t on t.oid = a.atttypid
+    where o.attrelid = 'mdm.aa_audit_log'::regclass and o.attname = 'actor_principal_id')
+  select 'mdm.aa_principal has no principal "unknown", so a login without its own cannot enqueue or run jobs',
+    'Have the owner of mdm.aa_principal insert a row with the name unknown, which the audit log needs as its actor.'
+  where exists (select from actor a where a.is_mandatory)
+    and not exists (select from mdm.aa_principal p where p.name = 'unknown')
+    and not exists (select from mdm._hiding_policies('mdm.aa_principal', current_user, '{select}'))
+    and not exists (
+      select
+      from actor a
+      join pg_trigger g on g.tgrelid = a.attrelid and g.tgtype & 66 <> 0 and g.tgenabled in ('O', 'A')
+      join pg_proc p on p.oid = g.tgfoid
+      where strpos(lower(p.prosrc || encode(g.tgargs, 'escape')), lower(a.attname)) > 0);
+end
+$$;

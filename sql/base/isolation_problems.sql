@@ -40,8 +40,11 @@ as $$
       join mdm.aa_principal_tenant pt on pt.principal_id = p.id
       where p.role_name = r.rolname
         or (p.name = 'unknown' and not exists (select from mdm.aa_principal o where o.role_name = r.rolname)))
-  group by r.rolname;
+  group by r.rolname
+  union all
+  select m.o_problem, m.o_remedy from mdm._missing_principal() m;
 $$;
 
 comment on function mdm.isolation_problems() is
-  'Lists the reasons why logins that should be bound to tenants are not restricted, each with its remedy.';
+  'Lists the reasons why logins that should be bound to tenants are not restricted, or have no principal, each with '
+  'its remedy.';
