@@ -71,11 +71,10 @@ begin
     array_agg(c.id order by c.id) filter (where not c.is_unfinished)
   into v_unfinished_ids, v_ended_ids
   from (
-    select j.id, j.completed_at is null or (j.status = 'dlq' and mdm._needs_repair(j.id)) as is_unfinished
+    select j.id, mdm._is_unfinished(j) as is_unfinished
     from mdm.aa_job j
     where j.id = any (array(select i.child_id from mdm.aa_job_wait_item i where i.job_id = p_job_id and i.wait_no > 0))
-      and (j.idempotency_key is null and (j.completed_at is null or mdm._is_workflow(j.id)
-        or (j.status = 'dlq' and mdm._needs_repair(j.id)))) is true
+      and (j.idempotency_key is null and (mdm._is_unfinished(j) or mdm._is_workflow(j.id))) is true
       and mdm._dropped_key(j.id) is null
     order by j.id
     for update) c;

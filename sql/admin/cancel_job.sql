@@ -11,7 +11,7 @@ as $$
 declare
   c_job_id constant bigint := mdm._lock_latest_job(p_job_id);
 begin
-  if (select j.completed_at is null or mdm._needs_repair(j.id) from mdm.aa_job j where j.id = c_job_id) is not true then
+  if (select mdm._is_unfinished(j) from mdm.aa_job j where j.id = c_job_id) is not true then
     return false;
   end if;
   perform mdm.stop_job(c_job_id, p_reason);

@@ -14,8 +14,7 @@ declare
 begin
   perform mdm._cancel_children(p_job_id, p_actor_principal_id);
   perform mdm._watch_shared(array[p_job_id]);
-  perform mdm._react_to_cancel(array[p_job_id], p_actor_principal_id)
-  where v_job.status = 'pending' or mdm._needs_repair(p_job_id);
+  perform mdm._react_to_cancel(array[p_job_id], p_actor_principal_id) where mdm._is_unfinished(v_job);
   perform mdm._delete_jobs(array[p_job_id], p_reason, p_actor_principal_id);
   return 'discarded';
 end

@@ -59,6 +59,16 @@ begin
 end
 $$;
 
+-- Returns whether a job is pending, running or stopped for a repair, and so is expected to go on. Inlined.
+create or replace function mdm._is_unfinished(p_job mdm.aa_job)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select p_job.completed_at is null or (p_job.status::text = 'dlq' and mdm._needs_repair(p_job.id));
+$$;
+
 -- Adds events that make resolve_waits check the jobs that wait for p_job_ids, which have just ended.
 -- Every way to end or delete a job calls this function. It only inserts, so the members of a fan-out never wait for
 -- each other, and nothing is decided before their ends have committed. If the call was left out, maintenance finds the

@@ -14,6 +14,25 @@ as $$
   where k.job_kind = 'celery:celery.cancelled' or k.job_kind like 'celery:%::celery.cancelled';
 $$;
 
+-- Returns the Celery tasks among these jobs, each with the one of p_kinds that its notice gets. Inlined.
+-- A task may have "::" in its own name, so a prefix is a namespace only if that has a kind.
+create or replace function mdm._celery_notices(p_job_ids bigint[], p_kinds text[])
+returns table (id bigint, tenant_id uuid, kind text)
+language sql
+stable
+parallel safe
+as $$
+  select j.id, j.tenant_id, c.kind
+  from mdm.aa_job j
+  cross join concat('celery:', substring(j.job_kind from '^(?:celery:)?([^:]+::)'), 'celery.cancelled') n (own_kind)
+  cross join lateral (
+    select case when n.own_kind = any (p_kinds) then n.own_kind else 'celery:celery.cancelled' end) c (kind)
+  where p_kinds <> '{}'
+    and j.id = any (p_job_ids)
+    and c.kind = any (p_kinds)
+    and (select mdm._is_celery_task(k.redact, j.payload) from mdm.aa_job_kind k where k.job_kind = j.job_kind);
+$$;
+
 -- Enqueues a notice for each Celery task among jobs that were unfinished, and are being cancelled or discarded.
 -- A notice gets a copy of all that it needs, because a discard deletes the job.
 create or replace function mdm._notify_celery(p_job_ids bigint[], p_actor_principal_id uuid)
@@ -31,16 +50,8 @@ begin
     return;
   end if;
   for v_group in
-    -- A task may have "::" in its own name, so a prefix is a namespace only if that has a kind.
-    select j.tenant_id, case when n.own_kind = any (c_kinds) then n.own_kind else 'celery:celery.cancelled' end as kind,
-      array_agg(j.id) as ids
-    from mdm.aa_job j
-    cross join concat('celery:', substring(j.job_kind from '^(?:celery:)?([^:]+::)'), 'celery.cancelled') n (own_kind)
-    where j.id = any (p_job_ids)
-      and (select mdm._is_celery_task(k.redact, j.payload) from mdm.aa_job_kind k where k.job_kind = j.job_kind)
-    group by 1, 2
+    select n.tenant_id, n.kind, array_agg(n.id) as ids from mdm._celery_notices(p_job_ids, c_kinds) n group by 1, 2
   loop
-    continue when v_group.kind <> all (c_kinds);
     begin
       with notices as materialized (
         select j.id as cancelled_id, mdm.enqueue_job(

@@ -14,7 +14,9 @@ select j.id as job_id, j.job_kind, j.tenant_id, j.status, j.priority,
     when j.job_kind like 'django.%' then j.payload ->> 'django_task'
     when j.job_kind like 'celery:%' then j.payload ->> 'task'
   end, 300), '') as task,  -- the expression of _task_name
-  j.claimed_at, j.completed_at
+  j.claimed_at, j.completed_at,
+  j.status = 'dlq' and (select true from mdm.aa_job_step s where s.job_id = j.id and s.name = 'jobrunner.needs_repair')
+    is not null as needs_repair  -- the expression of _needs_repair
 from mdm.aa_job j
 where mdm.require_isolation();
 
@@ -34,3 +36,4 @@ comment on column mdm.v_job.task is
   'The name of its Django or Celery task, if many tasks share its kind, such as django.default or celery:mail.';
 comment on column mdm.v_job.claimed_at is 'When its current or last run began; NULL while it is pending.';
 comment on column mdm.v_job.completed_at is 'When it ended; NULL while it is pending or running.';
+comment on column mdm.v_job.needs_repair is 'Whether it is dead only because it has stopped for a repair.';

@@ -58,12 +58,21 @@ begin
           from mdm.aa_job j
           where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = p_job_kind
           limit p_limit) n);
+    when 'repair' then
+      v_count := (
+        select count(*)
+        from (
+          select j.id
+          from mdm.aa_job j
+          where j.status in ('dlq', 'failed') and j.status = 'dlq' and j.job_kind = p_job_kind
+          limit p_limit) n
+        where (select true from mdm.aa_job_step s where s.job_id = n.id and s.name = 'jobrunner.needs_repair'));
     when 'restless' then
       v_count := (select count(*) from mdm._often_released_jobs(p_job_kind));
     else
       raise exception using errcode = 'MJ005',
         message = format('invalid p_place %s', coalesce(quote_literal(p_place), 'NULL')),
-        hint = 'Use one of due, waiting, later, resumable, running, done, failed, dlq, restless.';
+        hint = 'Use one of due, waiting, later, resumable, running, done, failed, dlq, repair, restless.';
   end case;
   return least(v_count, p_limit);
 end
@@ -72,5 +81,6 @@ $$;
 comment on function mdm.count_jobs(text, text, int) is
   'Counts the jobs of a kind, up to p_limit (NULL means no limit). p_place is due, waiting (due, but blocked by a lock '
   'key or concurrency limit), later, resumable (a workflow or batch callback whose wait may be over, until a runner '
-  'has checked it; at most 10,000 over all kinds), running, done, failed, dlq, or restless (released more than ten '
+  'has checked it; at most 10,000 over all kinds), running, done, failed, dlq, repair (stopped for one, among '
+  'p_limit dead jobs), or restless (released more than ten '
   'times, among the first 1,000 pending jobs and those delayed by throttling). Raises MJ005 for any other value.';

@@ -57,6 +57,51 @@ begin
 end
 $$;
 
+-- Returns the jobs that have a wait for a signal. Inlined.
+create or replace function mdm._signal_holders(p_key text, p_tenant_id uuid)
+returns setof bigint
+language sql
+stable
+parallel safe
+as $$
+  select distinct i.job_id
+  from mdm.aa_job_wait_item i
+  where i.signal = p_key and i.tenant_id is not distinct from p_tenant_id;
+$$;
+
+-- Returns whether a job would get a new value of a signal, now or at its replay, because it has not acted on the old.
+create or replace function mdm._takes_correction(p_job mdm.aa_job, p_key text)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return p_job.status <> 'done' and exists (
+    select
+    from mdm._unused_wait(p_job.id) w
+    cross join lateral (select s.* from mdm._item_states(w.job_id, w.wait_no) s offset 0) i
+    where i.signal = p_key and coalesce(w.outcomes -> (i.place - 1) ->> 'status', i.status) = 'done');
+end
+$$;
+
+-- Locks the jobs that a new value of a signal would reach, against their deletion, and returns them.
+-- Running jobs are left out, because the sender's transaction must not keep them from finishing.
+create or replace function mdm._lock_corrected_jobs(p_key text, p_tenant_id uuid, p_value jsonb)
+returns bigint[]
+language plpgsql
+as $$
+begin
+  return array(
+    select j.id
+    from mdm.aa_job j
+    where j.id = any (array(select mdm._signal_holders(p_key, p_tenant_id)))
+      and (j.status <> 'running' and mdm._takes_correction(j, p_key)) is true
+      and not exists (select from mdm.get_signal(p_key, p_tenant_id) s where s.value = p_value)
+    for key share skip locked);
+end
+$$;
+
 -- Gives the new value of a signal to the pending jobs that have received the old one, and not acted on it.
 -- A job that is running or locked keeps the old value, until a replay or another correction.
 create or replace function mdm._pass_on_correction(p_key text, p_tenant_id uuid, p_value jsonb)

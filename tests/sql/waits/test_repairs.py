@@ -6,15 +6,18 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from factories.jobs import call, claim_one, enqueue, fail, make_kind, rows, status, stored, value, violations
-from factories.waits import CHILD, brief, finish_with, open_wait, resolve, resume, start_parent, wait
-
-
-def stop_for_repair(conn, kind="reindex"):
-    child = claim_one(conn, kind)
-    step = {"name": "jobrunner.needs_repair", "value": Jsonb(True)}
-    call(conn, "save_step", job_id=child["id"], lease_no=child["lease_no"], **step)
-    fail(conn, child, "does not fit", retryable=False)
-    return child["id"]
+from factories.waits import (
+    CHILD,
+    brief,
+    finish_with,
+    open_wait,
+    resolve,
+    resume,
+    send,
+    start_parent,
+    stop_for_repair,
+    wait,
+)
 
 
 def backdate(conn, job_id, by):
@@ -171,3 +174,45 @@ def test_warning_about_jobs_behind_the_parent_names_the_child(conn):
     conn.execute("update mdm.aa_job set created_at = '2000-01-01Z'")
     [warning] = rows(conn, "select warning from mdm.v_job_checks where cause = 'dead job'")
     assert f"job {child_id} has stopped for a repair" in warning["warning"]
+
+
+def test_dead_jobs_are_cancelled_by_filter_only_with_their_status(conn):
+    enqueue(conn, make_kind(conn, "order", on_death=make_kind(conn, "undo")))
+    job_id, pending_id = stop_for_repair(conn, "order"), enqueue(conn, "order")
+    assert value(conn, "select array_agg(job_id) from mdm.v_job where needs_repair") == [job_id]
+    assert value(conn, "select mdm.count_jobs('order', 'repair')") == 1
+    dead = {"job_kind": "order", "status": "dlq"}
+    assert [each["job_id"] for each in call(conn, "stop_jobs", filter={"job_kind": "order"})] == [pending_id]
+    assert call(conn, "stop_jobs", filter=dead | {"completed_before": "2020-01-01"}) == []
+    assert call(conn, "stop_jobs", filter=dead, dry_run=False) == [{"job_id": job_id, "outcome": "stopped"}]
+    assert reactions(conn) == [("cancelled", None)]
+    assert value(conn, "select count(*) from mdm.v_job where needs_repair") == 0
+
+
+def test_correction_is_explained_and_enters_the_timelines_of_the_jobs_that_it_reaches(conn):
+    def corrections():
+        events = {job_id: call(conn, "job_timeline", job_id=job_id) for job_id in job_ids}
+        return [
+            (job_id, each["detail"]) for job_id in events for each in events[job_id] if each["event"] == "corrected"
+        ]
+
+    make_kind(conn, "parent", redact=["pin"])
+    for _ in range(3):
+        wait(conn, start_parent(conn), {"signal": "price"})
+    assert call(conn, "explain_correction", job_id=value(conn, "select min(id) from mdm.aa_job"), key="price") == []
+    send(conn, "price", {"pin": 1, "net": "ten"})
+    stopped, retrying, moved_on = jobs = [resume(conn)[0] for _ in range(3)]
+    job_ids = [each["id"] for each in jobs]
+    stop_for_repair(conn, claimed=stopped)
+    fail(conn, retrying)
+    wait(conn, moved_on, CHILD, name="second")
+    assert call(conn, "explain_correction", job_id=stopped["id"], key="price") == [
+        {"job_id": stopped["id"], "is_reached": True, "value": {"pin": "[redacted]", "net": "ten"}},
+        {"job_id": retrying["id"], "is_reached": True, "value": None},
+        {"job_id": moved_on["id"], "is_reached": False, "value": None},
+    ]
+    call(conn, "put_signal", key="price", value={"pin": 1, "net": "ten"}, options={"replace": True})
+    assert corrections() == []
+    for net in (9, 10):
+        call(conn, "put_signal", key="price", value={"net": net}, options={"replace": True})
+    assert corrections() == [(stopped["id"], "price"), (retrying["id"], "price")]

@@ -6,7 +6,7 @@ from typing import Any
 
 from psycopg.types.json import Jsonb
 
-from factories.jobs import Connection, call, claim_one, enqueue, finish, make_kind, value
+from factories.jobs import Connection, call, claim_one, enqueue, fail, finish, make_kind, value
 
 CHILD = {"job_kind": "reindex"}
 
@@ -34,6 +34,15 @@ def open_wait(conn: Connection, parent: dict[str, Any], *items: Any, name: str =
 def finish_with(conn: Connection, child: dict[str, Any], result: Any) -> None:
     call(conn, "save_step", job_id=child["id"], lease_no=child["lease_no"], name="result", value=Jsonb(result))
     finish(conn, child)
+
+
+def stop_for_repair(conn: Connection, kind: str = "reindex", claimed: dict[str, Any] | None = None) -> int:
+    """Stop a claimed job, or else the next of a kind, for a repair. Return its ID."""
+    job = claimed or claim_one(conn, kind)
+    step = {"name": "jobrunner.needs_repair", "value": Jsonb(True)}
+    call(conn, "save_step", job_id=job["id"], lease_no=job["lease_no"], **step)
+    fail(conn, job, "does not fit", retryable=False)
+    return int(job["id"])
 
 
 def continue_job(conn: Connection, claimed: dict[str, Any], **successor: Any) -> int:

@@ -1,0 +1,77 @@
+-- Lets a confirmation name each effect beyond the jobs that it shows. It only reads, but is volatile, because
+-- _interrupted_by_failover is.
+create or replace function mdm.explain_action(p_action text, p_job_ids bigint[])
+returns table (job_id bigint, reason text, detail text, details jsonb)
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
+set enable_bitmapscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+declare
+  c_is_cancel constant boolean := p_action in ('stop', 'discard');
+  c_chosen_ids constant bigint[] := array(
+    select j.id
+    from mdm.aa_job j
+    where j.id = any (array(
+        select case p_action when 'stop' then mdm._latest_job(g.id) else g.id end from unnest(p_job_ids) g (id)))
+      and case p_action
+        when 'stop' then j.status in ('pending', 'running', 'dlq')
+        when 'discard' then j.status in ('pending', 'dlq', 'failed')
+        when 'replay' then mdm._is_replayable(j)
+        when 'recover' then j.status = 'running'
+      end);
+  c_deleted_ids constant bigint[] := case p_action when 'discard' then c_chosen_ids else '{}' end;
+  c_blocker_ids constant bigint[] := mdm._former_blockers(c_deleted_ids);
+  c_child_ids constant bigint[] := mdm._array_except(case
+      when c_is_cancel then mdm._unfinished_descendants(c_chosen_ids || c_blocker_ids)
+      when p_action = 'replay' then mdm._replayed_descendants(c_chosen_ids)
+    end, c_chosen_ids || c_blocker_ids);
+  c_dying_ids constant bigint[] := case p_action when 'recover' then mdm._jobs_dying_in_recovery(c_chosen_ids) end;
+  c_ended_ids constant bigint[] :=
+    case when c_is_cancel then c_chosen_ids || c_blocker_ids || c_child_ids else c_dying_ids end;
+  c_unfinished_ids constant bigint[] := array(
+    select j.id from mdm.aa_job j where j.id = any (c_ended_ids) and mdm._is_unfinished(j) is true);
+  c_notice_kinds constant text[] := array(select k.job_kind from mdm._celery_notice_kinds() k where k.enabled);
+begin
+  perform mdm.require_isolation();
+  if (p_action in ('stop', 'discard', 'replay', 'recover')) is not true then
+    raise exception using errcode = 'MJ005', message = format('unknown action %L', p_action),
+      hint = 'Use stop, discard, replay or recover.';
+  end if;
+  return query
+    with note (job_id, reason, detail, job_kind) as (
+      select j.id, 'repair', case
+          when c_is_cancel then 'stopped for a repair, and could be replayed instead'
+          else 'stopped for a repair, and will stop again unless the cause has been corrected'
+        end, null
+      from mdm.aa_job j
+      where j.id = any (c_chosen_ids) and (j.status = 'dlq' and mdm._needs_repair(j.id)) is true
+      union all
+      select unnest(c_child_ids), 'child',
+        format('will be %s with the parent', case when c_is_cancel then 'cancelled' else 'replayed' end), null
+      union all
+      select unnest(c_blocker_ids), 'superseded', 'dead and superseded by a discarded job, so will be cancelled', null
+      union all
+      select unnest(c_dying_ids), 'death', 'out of attempts, so will move to the dead letter queue', null
+      union all
+      select r.* from mdm._reaction_notes(c_unfinished_ids, c_is_cancel, c_deleted_ids) r
+      union all
+      select n.id, 'celery', 'Celery will mark the task as revoked, and fail a chord that waits for it', null
+      from mdm._celery_notices(c_unfinished_ids, c_notice_kinds) n
+      where c_is_cancel
+      union all
+      select w.* from mdm._waiter_notes(c_ended_ids) w)
+    select n.job_id, n.reason, n.detail, jsonb_strip_nulls(jsonb_build_object('on_death', n.job_kind))
+    from note n;
+end
+$$;
+
+comment on function mdm.explain_action(text, bigint[]) is
+  'Returns what the action stop, discard, replay or recover (pass all the jobs of the runner) would do besides '
+  'changing these jobs. It changes and locks nothing. reason is "repair" (the job has stopped for one), "child" or '
+  '"superseded" (it is changed too), "death", "reaction", "reaction waits", "reaction lost", "celery" (Celery is '
+  'told), "parent" (its wait will fail) or "batch" (this callback loses a member). details has the kind of on_death. '
+  'Jobs that the action would refuse, or that the login cannot see, are left out. Raises MJ005 for another action.';
