@@ -69,12 +69,11 @@ as $$
     greatest(0, extract(epoch from clock_timestamp() - mdm.oldest_due(k.job_kind)))::double precision
   from mdm.aa_job_kind k
   union all
-  select 'mdm_jobs_live_runners', null, r.job_kind, r.live::double precision
-  from (
-    select k.job_kind, mdm.count_runners(k.job_kind) as live
-    from mdm.aa_job_kind k
-    offset 0) r
-  where r.live is not null
+  select 'mdm_jobs_live_runners', null, k.job_kind, count(distinct r.runner_id)::double precision
+  from mdm.aa_job_kind k
+  left join (select a.runner_id, unnest(a.kinds) as job_kind from mdm.job_runners() a) r on r.job_kind = k.job_kind
+  where not pg_is_in_recovery()
+  group by k.job_kind
   union all
   select format('mdm_jobs_%s_age_seconds', u.part), null, null,
     extract(epoch from clock_timestamp() - u.last_at)::double precision

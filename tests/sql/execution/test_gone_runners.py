@@ -74,6 +74,19 @@ def test_job_of_a_gone_runner_is_recovered_after_a_minute(conn, runner):
     assert violations(conn) == {}
 
 
+def test_disconnected_runner_is_not_shown_as_alive(conn, runner):
+    def alive():
+        metric = "select max(value) from mdm.job_metrics() where metric = 'mdm_jobs_live_runners'"
+        check = "select value from mdm.v_job_checks where item = 'live'"
+        listed = {row["runner_id"]: row["seen_at"] is not None for row in call(conn, "job_runners")}
+        return listed, value(conn, metric), value(conn, check)
+
+    running(conn)
+    assert alive() == ({"victim": True, "witness": True}, 2, "2")
+    disconnect(conn, runner)
+    assert alive() == ({"victim": False, "witness": True}, 1, "1")
+
+
 def test_long_job_of_a_live_runner_keeps_its_stale_ttl_while_another_runner_is_gone(conn, runner):
     enqueue(conn, KIND)
     long_job = claim_one(conn, KIND, worker_id="witness")
