@@ -48,7 +48,7 @@ comment on function mdm.search_jobs(jsonb, int, jsonb, interval) is
   'Returns up to p_limit (1 to 10,000) jobs that match every key of p_filter, with the start of their redacted '
   'arguments and the duration of their last attempt. Takes the filter keys of list_jobs, and: idempotency_key (exact, '
   'uses an index); lock_key (exact); payload (fields compared as text, with dots for nesting, such as {"order.id": '
-  '4711}); text (part of either key or of a task''s name, or a whole payload value); '
+  '4711}); text (part of either key or of a task''s name, or a whole payload value, an email address in any case); '
   'batch (a callback_id from job_batch); parent (a '
   'workflow''s ID, optionally with the name of its wait); job_ids (an array); delayed (true '
   'for pending jobs that are not yet due); retrying (true for those of them that have failed). Redacted values never '

@@ -2,16 +2,17 @@
 
 import re
 from html import unescape
+from urllib.parse import urlencode
 
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from browser import ADMIN, MONITOR, PASSWORD, PRODUCER, Browser, confirm, listed
+from browser import ADMIN, MONITOR, PASSWORD, PRODUCER, Browser, confirm, href, listed
 from factories.attachments import attach
 from factories.dashboard import bind
 from factories.entities import make_type
 from factories.jobs import call, claim_one, enqueue, fail, finish, make_kind, make_tenant, value
-from factories.mails import ADA, BOB, send, suppress
+from factories.mails import ADA, BOB, queue, record, send, suppress
 from incli import run
 from jobrunner.web import mails, search
 
@@ -63,6 +64,50 @@ def test_search_for_an_address_lists_its_mails_above_the_jobs(conn, monitor, acm
     assert "Only the latest 1 are shown" in monitor.text(f"/jobs?q={ADA}")
     bind(conn, MONITOR, acme)
     assert "Globex" not in monitor.text(f"/jobs?q={ADA}")
+
+
+@pytest.mark.parametrize("address", ["Carol.Smith@Example.org", "List+carol=Example.org@example.net"])
+def test_search_shows_waiting_mail_and_a_suppression_without_mail(conn, monitor, acme, address):
+    path = "/jobs?" + urlencode({"q": address.lower()})
+    suppress(conn, acme, address, "bounce")
+    assert "This address is suppressed for Acme" in monitor.text(path)
+    conn.execute("delete from mdm.aa_email_suppression")
+    sent = send(conn, acme, {address: "250 OK"})
+    waiting = queue(conn, acme, address)
+    assert badges(monitor, path) == [("pending", "unsent"), ("done", "sent")]
+    assert listed(monitor, path) == [waiting, sent]
+
+
+def test_search_says_that_it_has_not_reached_all_waiting_mail(conn, monitor, acme, monkeypatch):
+    conn.execute("select mdm.enqueue_job('email_send', '{}', %s) from generate_series(1, 1100)", [acme])
+    last = queue(conn, acme, ADA)
+    monkeypatch.setattr(mails, "QUEUE_SECONDS", 0)
+    assert "none is waiting" not in monitor.text(f"/jobs?q={BOB}")
+    assert listed(monitor, href(monitor, f"/jobs?q={ADA.lower()}", "Search the waiting mail")) == [last]
+
+
+def test_mail_that_will_be_retried_differs_from_a_refused_one(conn, monitor, acme):
+    job_id = queue(conn, acme, ADA, BOB)
+    claimed = claim_one(conn, "email_send")
+    record(conn, claimed, BOB, "550 unknown")
+    mail = {"job_id": job_id, "lease_no": claimed["lease_no"], "recipient": ADA}
+    call(conn, "mark_email", **mail, subject="Hello", provider="smtp", domain="x.org")
+    call(conn, "record_email", **mail, outcome="failed", error="451 later")
+    fail(conn, claimed, retry_after="1 hour")
+    assert badges(monitor, f"/jobs/{job_id}") == [("warn", "retrying"), ("danger", "failed")]
+    call(conn, "stop_job", job_id=job_id)
+    assert badges(monitor, f"/jobs/{job_id}") == [("danger", "failed")] * 2
+
+
+def test_import_is_found_by_part_of_its_files_name(conn, monitor, acme):
+    import_id = value(conn, "select mdm.create_import(%s, %s, 'Prices 2027.csv')", acme, make_type(conn))
+    conn.execute(ROWS, [import_id])
+    job_id = value(conn, "select mdm.submit_import(%s)", import_id)
+    assert f"Prices 2027.csv of Acme : job #{job_id} (pending)" in monitor.text("/jobs?q=prices")
+    assert "Prices" not in monitor.text(f"/jobs?q=prices&tenant={make_tenant(conn, 'Globex')}")
+    with conn.transaction(force_rollback=True):
+        conn.execute("alter table mdm.aa_import drop file_name")
+        assert call(conn, "find_imports", text="prices") == []
 
 
 def test_suppressed_job_is_marked_even_if_its_mail_is_too_old_for_the_list(conn, monitor, acme, monkeypatch):

@@ -48,6 +48,10 @@ def test_schedule_is_found_by_tenant_and_name_and_says_only_what_holds(admin, co
     refusal = admin.get(href(admin, path, "Run now"))
     assert "has not ended, and runs may not overlap" in refusal.text
     assert way_back(refusal) == path
+    confirm(admin, href(admin, path, "Pause"))
+    audit = href(admin, path, r"by whom\?")
+    assert "nightly was paused at" in admin.text(audit)
+    assert "paused at" not in confirm(admin, href(admin, audit, "Resume"))
 
 
 def test_tenant_has_its_whole_name_in_lists_and_explanations(admin, conn):

@@ -11,9 +11,15 @@ ADA, BOB = "Ada@example.org", "bob@example.org"
 SUBJECT, BODY = "Your <invoice>", "The code is 902-101"
 
 
+def queue(conn: Connection, tenant_id: UUID, *to: str, subject: str = SUBJECT) -> int:
+    """Enqueue a mail, and return its job."""
+    [row] = call(conn, "send_email", tenant_id=tenant_id, to=list(to), subject=subject, text=BODY)
+    return int(row["send_email"])
+
+
 def send(conn: Connection, tenant_id: UUID, replies: Mapping[str, str], subject: str = SUBJECT) -> int:
     """Enqueue a mail and record a reply for each recipient. The job dies unless all of them begin with 250."""
-    call(conn, "send_email", tenant_id=tenant_id, to=list(replies), subject=subject, text=BODY)
+    queue(conn, tenant_id, *replies, subject=subject)
     claimed = claim_one(conn, "email_send")
     for recipient, reply in replies.items():
         record(conn, claimed, recipient, reply)

@@ -8,7 +8,7 @@ import pytest
 
 from factories.dashboard import bind
 from factories.jobs import call, claim_one, enqueue, fail, make_kind, make_tenant, refused, rows, value
-from factories.mails import ADA, BOB, BODY, SUBJECT, record, send, suppress
+from factories.mails import ADA, BOB, BODY, SUBJECT, queue, record, send, suppress
 from servers.cluster import ROOT
 
 
@@ -57,6 +57,24 @@ def test_suppression_is_the_current_one_of_the_mails_tenant(conn, monitor, tenan
     conn.execute("delete from mdm.aa_email_suppression")
     suppress(conn, make_tenant(conn, "other"), ADA, "theirs")
     assert listed(monitor, "status", "suppression", address=ADA) == [("suppressed", None)]
+
+
+def test_suppression_is_found_without_a_mail(conn, monitor, tenant):
+    suppress(conn, tenant, ADA.upper(), "complaint")
+    suppress(conn, None, ADA, "bounce")
+    suppress(conn, make_tenant(conn, "other"), ADA, "theirs")
+    assert [row["tenant_id"] for row in call(monitor, "find_suppressions", address=ADA, tenant_id=tenant)] == [
+        None,
+        tenant,
+    ]
+    assert call(monitor, "find_suppressions", address=BOB) == []
+
+
+@pytest.mark.parametrize("address", [ADA, "A.b+c=d$^{x}|'*?@Example.org"])
+def test_job_search_finds_a_whole_address_in_any_case(conn, monitor, tenant, address):
+    job_id = queue(conn, tenant, address)
+    for text, found in ((address.swapcase(), [job_id]), (address[1:], []), (address[:-4] + "_org", [])):
+        assert [row["job_id"] for row in call(monitor, "search_jobs", filter={"text": text})] == found, text
 
 
 def test_bound_login_sees_only_the_mail_of_its_tenants(conn, monitor, tenant):
