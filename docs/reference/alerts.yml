@@ -93,11 +93,12 @@ groups:
       - alert: WebhookEndpointFailing
         expr: >-
           max by (database, kind, tenant) (mdm_jobs_warning_failing_endpoint) > 0
+          or max by (database, kind, tenant) (mdm_jobs_warning_paused_endpoint) > 0
           or max by (database, kind, tenant) (mdm_jobs_warning_disabled_endpoint) > 0
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: 'A webhook endpoint is failing, or was disabled by a 410 response.'
+          summary: 'A webhook endpoint is failing or paused, or was disabled by a 410 response.'
           runbook: 'jobrunner webhooks list names the endpoint and its error.'
 
       - alert: WebhookDeliveriesDead

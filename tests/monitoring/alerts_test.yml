@@ -120,11 +120,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, kind: outbox_dispatch, tenant: t}
             exp_annotations:
-              summary: 'A webhook endpoint is failing, or was disabled by a 410 response.'
+              summary: 'A webhook endpoint is failing or paused, or was disabled by a 410 response.'
               runbook: 'jobrunner webhooks list names the endpoint and its error.'
           - exp_labels: {severity: warning, kind: outbox_dispatch, tenant: u}
             exp_annotations:
-              summary: 'A webhook endpoint is failing, or was disabled by a 410 response.'
+              summary: 'A webhook endpoint is failing or paused, or was disabled by a 410 response.'
               runbook: 'jobrunner webhooks list names the endpoint and its error.'
       - eval_time: 0m
         alertname: WebhookDeliveriesDead

@@ -74,7 +74,7 @@ def _button(check: Any) -> tuple[str, str]:
             return "Show retries", link("/jobs", job_kind=name, status="pending", retrying=1, tenant=check.tenant_id)
         case "dlq":
             return "Review", link("/dead", job_kind=name)
-        case "failing endpoint" | "disabled endpoint" | "dead deliveries":
+        case "failing endpoint" | "paused endpoint" | "disabled endpoint" | "dead deliveries":
             return "Show webhooks", "/webhooks"
     if check.job_id:
         return f"Show job {check.job_id}", f"/jobs/{check.job_id}"

@@ -1,4 +1,4 @@
--- Returns up to 100 warnings about failing or disabled endpoints and dead deliveries, taking turns between the three.
+-- Returns up to 100 warnings about failing, paused or disabled endpoints and dead deliveries, taking turns.
 -- Returns none while the kind is paused.
 -- The dispatch job succeeds whatever the endpoints answer, so their failures need warnings of their own.
 -- mdm.job_warnings finds this function by its name.
@@ -24,7 +24,7 @@ as $$
       (e.state = 'failing', 'failing_endpoint', 1, concat_ws(', ', c.waiting, left(e.last_error, 200)),
         'Webhook endpoint %s keeps failing. Repair the consumer or correct its URL. To retry at once, run '
         '"jobrunner webhooks enable %1$s".'),
-      (e.state = 'paused' and e.waiting > 0, 'failing_endpoint', 1, 'paused, ' || c.waiting,
+      (e.state = 'paused' and e.waiting > 0, 'paused_endpoint', 1, c.waiting,
         'An operator has paused webhook endpoint %s, and its deliveries wait. Once the reason is gone, resume it: '
         'see docs/built-in-jobs/webhooks.md#pause-an-endpoint.'),
       (e.dead > 0, 'dead_deliveries', e.dead, c.dead,

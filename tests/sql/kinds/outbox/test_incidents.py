@@ -192,14 +192,14 @@ def test_nobody_sees_the_credentials_of_a_url(conn, connect, tenant, url, shown)
     assert "hid" not in str(warnings(conn))
 
 
-@pytest.mark.parametrize(("failures", "state", "words"), [(0, "paused", "An operator has"), (1, "failing", "failing")])
-def test_operators_pause_differs_from_one_after_a_failure(conn, tenant, failures, state, words):
+@pytest.mark.parametrize(("failures", "state"), [(0, "paused"), (1, "failing")])
+def test_operators_pause_differs_from_one_after_a_failure(conn, tenant, failures, state):
     make_endpoint(conn, tenant)
     make_event(conn, tenant)
     dispatch(conn, 500)
     conn.execute("update mdm.aa_webhook_endpoint set paused_until = now() + '1 hour', failures = %s", [failures])
     assert call(conn, "list_webhook_endpoints")[0]["state"] == state
-    assert words in value(conn, "select warning from mdm.job_warnings() where name = 'failing_endpoint'")
+    assert [one["name"] for one in warnings(conn)] == [f"{state}_endpoint"]
 
 
 @pytest.mark.parametrize("earlier", [0, 1001])
