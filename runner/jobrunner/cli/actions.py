@@ -19,6 +19,7 @@ from jobrunner.cli.output import cell, show
 from jobrunner.cli.workflows import replay_notes
 from jobrunner.db.call import Call
 from jobrunner.db.queries import confirmed as shown_jobs
+from jobrunner.db.queries import effects
 from jobrunner.db.queries.operator import count_affected_children, get_job, unfinished_imports
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError
@@ -59,13 +60,15 @@ def one_by_one(
         _warn(notes)
         _warn_of_running(session, verb, jobs)
     _warn_of_imports(session, verb, jobs)
-    if not yes and not confirmed(f"{_word(verb)} {jobs_text(len(jobs))}{_children(session, verb, jobs)}?"):
+    side_effects = effects_of(session, verb, jobs) if yes else []
+    if not yes and not agreed(session, verb, jobs, f"{_word(verb)} {jobs_text(len(jobs))}"):
         return
     outcomes = [_outcome(session.run, job_id, call) for job_id, call in calls]
     advice = {note.job_id: note.detail for note in notes if note.reason == "parent dead" and note.job_id in jobs}
     advised = [found._replace(remedy=found.remedy or advice.get(found.job_id)) for found in outcomes]
     show(Outcome._fields, advised, as_json=as_json)
     if yes:
+        warn_of_effects(effects.happened(side_effects))
         _warn([note for note in notes if advice.get(note.job_id) != note.detail])
     else:
         unfinished = [found.job_id for found in outcomes if not found.remedy and not ends[found.job_id]]
@@ -88,8 +91,7 @@ def in_bulk(
     """Show the jobs that match, ask, then act on those; with --yes act at once. `none` is printed if none matches."""
     warn_of_unknown_kind(session, filter.get("job_kind"))
     call = partial(act, filter, limit=limit)
-    may_warn = verb == "replay" or (verb in ABANDONING and filter.get("job_kind") in (None, "bulk_import"))
-    planned = session.run(call(dry_run=True)) if may_warn or not yes else []
+    planned = session.run(call(dry_run=True)) if verb in CASCADING or not yes else []
     changed = [job_id for job_id, outcome in planned if outcome.startswith("would_")]
     before = None if yes else shown_jobs.deaths_before(session.run, verb, changed)
     if not yes:
@@ -98,17 +100,46 @@ def in_bulk(
         _warn(replay_notes(session, changed))
     _warn_of_imports(session, verb, changed)
     if yes:
+        found = effects_of(session, verb, changed)
         _show_outcomes(session.run(call(dry_run=False)), limit, none, as_json=as_json)
+        warn_of_effects(effects.happened(found))
         return
     _warn_of_running(session, verb, changed)
     count = len(changed)
     which = jobs_text(count) if count == len(planned) else f"{count} of these {jobs_text(len(planned))}"
-    if count and confirmed(f"{_word(verb)} {which}{_children(session, verb, changed)}?"):
+    if count and agreed(session, verb, changed, f"{_word(verb)} {which}"):
         outcomes, skipped = shown_jobs.change_in_bulk(session.run, verb, act, changed, before)
         _show_outcomes(outcomes, limit, "no job was changed", as_json=as_json)
         _warn_of_running(session, verb, [job_id for job_id, _ in outcomes], is_over=True)
         if skipped:
             typer.echo(skipped, err=True)
+
+
+def agreed(session: Session, verb: str, job_ids: Sequence[int], question: str, remark: str = "") -> bool:
+    """Name an action's effects and ask. Ask again if it would by then run a reaction that was not named."""
+    found = effects_of(session, verb, job_ids)
+    while True:
+        warn_of_effects(found)
+        if not confirmed(f"{question}{_children(session, verb, job_ids)}?{remark}"):
+            return False
+        announced, found = effects.reaction_kinds(found), effects_of(session, verb, job_ids)
+        if not effects.has_new_reaction(found, announced):
+            return True
+        typer.echo(effects.MORE_EFFECTS, err=True)
+
+
+def effects_of(session: Session, verb: str, job_ids: Sequence[int]) -> list[effects.Effect]:
+    """Return what an action would do beyond these jobs."""
+    with suppress(InsufficientPrivilege):  # the login may have been granted only the function that acts
+        if verb in (*CASCADING, "recover") and job_ids:
+            return session.run(effects.explain_action(verb, job_ids))
+    return []
+
+
+def warn_of_effects(found: Sequence[effects.Effect]) -> None:
+    """Print a warning for each effect."""
+    for line in effects.lines(found):
+        typer.echo(f"warning: {cell(line, cut=None)}", err=True)
 
 
 def confirmed(question: str) -> bool:

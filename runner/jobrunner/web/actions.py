@@ -8,10 +8,10 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final, LiteralString
 from uuid import UUID
 
-from jobrunner.db.queries import cool_downs, dashboard, operator
+from jobrunner.db.queries import cool_downs, dashboard, effects, operator
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.formatting import pause_effect, process
-from jobrunner.web import endpoint_actions, job_actions, limit_actions, signal_actions
+from jobrunner.web import endpoint_actions, job_actions, limit_actions, side_effects, signal_actions
 from jobrunner.web.formats import plural, timestamp
 from jobrunner.web.forms import Fields, Mistake, Preview
 from jobrunner.web.logins import Login
@@ -65,11 +65,15 @@ def _preview_recovery(login: Login, verb: str, fields: Fields) -> Preview:
         runners = [operator.vanished_runner(login.ask(operator.job_runners()), fields["runner"])]
         subject = process(runners[0].runner_id)
     facts = [(process(runner.runner_id), plural(runner.running, "job")) for runner in runners]
-    return Preview(subject, [runner.runner_id for runner in runners], facts=facts, is_empty=not runners)
+    runner_ids = [runner.runner_id for runner in runners]
+    found = side_effects.find(login, verb, login.ask(effects.jobs_of_runners(runner_ids)))
+    shown = {"runner_ids": runner_ids, "reactions": effects.reaction_kinds(found)}
+    return Preview(subject, shown, facts=facts, warnings=side_effects.warnings(found), is_empty=not runners)
 
 
 def _recover(login: Login, verb: str, fields: Fields, shown: Any) -> str:
-    runner_ids, notes = operator.still_silent(login.ask(operator.job_runners()), shown)
+    runner_ids, notes = operator.still_silent(login.ask(operator.job_runners()), shown["runner_ids"])
+    found = side_effects.find_again(login, verb, login.ask(effects.jobs_of_runners(runner_ids)), shown["reactions"])
     outcomes = [job.outcome for each in runner_ids for job in login.act(recover_runner(each, crashed=True))]
     pending, dead = outcomes.count("pending"), outcomes.count("dlq")
     said = [f"{plural(pending, 'job')} recovered."]
@@ -77,6 +81,8 @@ def _recover(login: Login, verb: str, fields: Fields, shown: Any) -> str:
         said.append(f"{plural(dead, 'job')} had no attempt left, and moved to the dead letter queue.")
     if superseded := len(outcomes) - pending - dead:
         said.append(f"{plural(superseded, 'job')} superseded by a newer job with the same key or schedule.")
+    if dead:
+        said += side_effects.results(login, [each for each in found if each.reason != "death"])
     return " ".join([*said, *notes])
 
 
@@ -159,7 +165,12 @@ ON_KIND: Final = (_preview_kind, _change_kind)
 ON_COOL_DOWN: Final = (_preview_cool_down, _end_cool_down)
 ON_SCHEDULE: Final = (_preview_schedule, _change_schedule)
 ACTIONS: Final[dict[str, Action]] = {
-    "replay": Action("Replay", "replay_job", "A replayed job runs again, with its attempts reset.", *ON_JOBS),
+    "replay": Action(
+        "Replay",
+        "replay_job",
+        "A replayed job runs with its attempts reset, and does not repeat its saved steps.",
+        *ON_JOBS,
+    ),
     "discard": Action(
         "Discard", "discard_job", "A discarded job is deleted. The audit log keeps its payload.", *ON_JOBS
     ),
@@ -174,8 +185,9 @@ ACTIONS: Final[dict[str, Action]] = {
     "correct-signal": Action(
         "Correct",
         "put_signal",
-        "Every job that has the old value gets the new one at its next retry or replay, unless it has acted on it.",
-        *ON_SIGNAL,
+        "The jobs below get the new value at their next retry or replay. A running job gets it only at a replay.",
+        signal_actions.preview_correction,
+        signal_actions.correct,
     ),
     "recover": Action(
         "Recover",

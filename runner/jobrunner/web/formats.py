@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 # A string (possibly cut off), an empty container, a bracket or a comma, as PostgreSQL prints jsonb.
 JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"?|\{\}|\[\]|[{}\[\]]|, ')
 INDENT_LEVELS: Final = 12
+RECOVERY_NOTE: Final = re.compile(r" ?\[stale-claim recovered\]( x[0-9]+)?$")  # as mdm._recovery_note writes it
 
 
 def number(value: int, estimated: bool = False) -> str:
@@ -78,3 +79,8 @@ def indent_json(text: str) -> str:
 def without_task(arguments: str) -> str:
     """Remove the task's name from the start of a payload's preview, for a list that shows the name beside it."""
     return re.sub(r'^\{"(django_)?task": "[^"\\]*", ', "{", arguments)
+
+
+def without_recovery(error: str | None) -> str:
+    """Remove the note of a recovery from a job's last error. The note is no error, and pages show it in words."""
+    return RECOVERY_NOTE.sub("", error or "")

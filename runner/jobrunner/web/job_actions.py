@@ -10,9 +10,10 @@ from typing import Any, Final
 import psycopg
 
 from jobrunner.db.call import Call, first_line
-from jobrunner.db.queries import confirmed, dashboard, operator
+from jobrunner.db.queries import confirmed, dashboard, effects, operator
 from jobrunner.errors import UsageError
 from jobrunner.formatting import ABANDONING, CASCADING, import_warning, replay_warnings, with_children
+from jobrunner.web import side_effects
 from jobrunner.web.formats import plural
 from jobrunner.web.forms import Fields, Preview, sentence
 from jobrunner.web.logins import Login
@@ -70,14 +71,15 @@ def preview(login: Login, verb: str, fields: Fields) -> Preview:
         # A form encodes a space in one byte, so the longest list stays below every framework's limit.
         shown = {
             "job_ids": " ".join(map(str, result.job_ids)),
-            "before": confirmed.deaths_before(read, verb, result.job_ids),
+            "before": confirmed.deaths_before(read, verb, result.job_ids, fields.get("status")),
         }
     running = confirmed.running_note(read, result.job_ids, is_over=False) if verb == "stop" else []
+    found = side_effects.find(login, verb, result.job_ids)
     return Preview(
         plural(len(result.job_ids), "job") + with_children(verb, _count_children(login, verb, result.job_ids)),
-        shown | {"notes": result.notes},
+        shown | {"notes": result.notes, "reactions": effects.reaction_kinds(found)},
         job_ids=result.job_ids,
-        warnings=[*running, *_warnings(login, verb, result.job_ids)],
+        warnings=[*side_effects.warnings(found), *running, *_warnings(login, verb, result.job_ids)],
         notes=result.notes,
         inputs={"reason": ""},
         missed_wait=missed_wait,
@@ -90,17 +92,22 @@ def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:
     read, reason = partial(login.act, keep=False), fields.get("reason") or None
     if "ends" in shown:
         ends = {int(job_id): end for job_id, end in shown["ends"].items()}
-        warnings = _warnings(login, verb, list(ends))
+    else:
+        ends = dict.fromkeys(map(int, shown["job_ids"].split()))
+    warnings = _warnings(login, verb, list(ends))
+    found = side_effects.find_again(login, verb, list(ends), shown["reactions"])
+    if "ends" in shown:
         calls = confirmed.each_if_unchanged(read, verb, ends, _one(verb, reason, shown["miss_signal"]))
         result = _change_each(login, verb, calls, keep=True)
     else:
-        ends = dict.fromkeys(map(int, shown["job_ids"].split()))
-        warnings = _warnings(login, verb, list(ends))
         result = _change_in_bulk(login, verb, list(ends), shown["before"], reason)
     said = [f"{plural(len(result.job_ids), 'job')} {CALLS[verb].outcome}."]
     if result.children:
         said.append(f"Children {'replayed' if verb == 'replay' else 'cancelled'}: {result.children:,}.")
-    if verb == "stop":
+    if found and result.job_ids:
+        spared = side_effects.find(login, verb, sorted(ends.keys() - result.job_ids))
+        said += side_effects.results(login, found, spared)
+    if verb == "stop" and not shown.get("before"):
         were_unfinished = [job_id for job_id in result.job_ids if not ends.get(job_id)]
         said += confirmed.running_note(read, were_unfinished, is_over=True)
     notes = dict.fromkeys([*result.notes, *shown["notes"]])

@@ -10,7 +10,7 @@ from starlette.responses import HTMLResponse
 
 from jobrunner.db.queries.limits import format_rate
 from jobrunner.formatting import ago, duration, process, span, with_children
-from jobrunner.web import charts, formats
+from jobrunner.web import charts, formats, links
 from jobrunner.web.visit import exact_fields
 
 STATUS_NAMES: Final = {"pending": "pending", "running": "running", "done": "done", "failed": "cancelled", "dlq": "dead"}
@@ -48,6 +48,7 @@ _pages.filters |= {
     "in_zone": formats.in_zone,
     "indent_json": formats.indent_json,
     "keep_end": formats.keep_end,
+    "linked": links.linked,
     "number": formats.number,
     "plural": formats.plural,
     "process": process,
@@ -55,6 +56,7 @@ _pages.filters |= {
     "span": span,
     "sparkline": charts.sparkline,
     "timestamp": formats.timestamp,
+    "without_recovery": formats.without_recovery,
     "without_task": formats.without_task,
 }
 _pages.globals.update(exact_fields=exact_fields, link=link, status_names=STATUS_NAMES, with_children=with_children)

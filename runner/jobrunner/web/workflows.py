@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
-from jobrunner.db.queries import dashboard
+from jobrunner.db.queries import dashboard, operator
 from jobrunner.web.logins import Login
 
 URGENCY: Final = {"dlq": 0, "failed": 1, "deleted": 2, "done": 4}  # of a wait's items; unfinished ones have 3
@@ -23,13 +23,30 @@ def troubled_first(rows: Sequence[Any]) -> list[Any]:
     return [rows[0], *(row for branch in branches for row in branch)]
 
 
-def summaries(login: Login, rows: Sequence[Any]) -> dict[int, Any]:
-    """Return the arguments and errors of the jobs in a tree, by ID."""
+def summaries(login: Login, rows: Sequence[Any], entries: Sequence[Any]) -> dict[int, Any]:
+    """Return the arguments and errors of the jobs in a tree, and of the reactions in a timeline, by ID."""
     job_ids = [row.job_id for row in rows if row.job_id is not None]
+    job_ids += [int(each.detail) for each in entries if each.event == "reaction" and str(each.detail).isdecimal()]
     if not job_ids:
         return {}
     found = login.ask(dashboard.search_jobs({"job_ids": job_ids}, limit=len(job_ids), budget_seconds=0))
     return {job.job_id: job for job in found}
+
+
+def correctable(login: Login, rows: Sequence[Any], jobs: Mapping[int, Any]) -> set[tuple[int, str]]:
+    """Return the job and key of each signal that a dead or retrying job has received, and has not got past."""
+    failing = {
+        job_id
+        for job_id, job in jobs.items()
+        if job.status == "dlq" or (job.status == "pending" and job.last_error and not job.is_waiting)
+    }
+    received = {(row.parent_id, row.name) for row in rows if row.type == "signal" and row.status == "done"}
+    return {
+        (job_id, key)
+        for job_id, key in received
+        if job_id in failing and "explain_correction" in login.who.may
+        if any(each.is_reached for each in login.ask(operator.explain_correction(job_id=job_id, key=key, limit=1)))
+    }
 
 
 def untils(login: Login, rows: Sequence[Any]) -> dict[tuple[int, str], str]:

@@ -6,11 +6,12 @@ from typing import Annotated
 
 import typer
 
-from jobrunner.cli.actions import confirmed, jobs_text
+from jobrunner.cli.actions import agreed, effects_of, jobs_text, warn_of_effects
 from jobrunner.cli.common import AsJson, Dsn, Yes
 from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import show
 from jobrunner.cli.session import open_session
+from jobrunner.db.queries.effects import jobs_of_runners
 from jobrunner.db.queries.inspect import is_standby
 from jobrunner.db.queries.operator import job_runners, still_silent, vanished_runner, vanished_runners
 from jobrunner.db.queries.supervisor import recover_runner
@@ -39,7 +40,11 @@ def recover(
         say_none(found, "no runner has vanished")
         jobs = jobs_text(sum(each.running for each in found))
         names = ", ".join(process(each.runner_id) for each in found)
-        if yes or not found or confirmed(f"recover {jobs} of {names}? If a runner is still alive, they may run twice."):
+        job_ids = session.run(jobs_of_runners([each.runner_id for each in found]))
+        if yes:
+            warn_of_effects(effects_of(session, "recover", job_ids))
+        risk = " If a runner is still alive, they may run twice."
+        if yes or not found or agreed(session, "recover", job_ids, f"recover {jobs} of {names}", risk):
             runner_ids, notes = still_silent(session.run(job_runners()), [each.runner_id for each in found])
             for note in notes:
                 typer.echo(note, err=True)

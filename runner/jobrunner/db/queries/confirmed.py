@@ -62,9 +62,9 @@ def _after_lock(call: Call[str], job_id: int, completed_at: str | None) -> Call[
     )
 
 
-def deaths_before(run: Run, verb: str, job_ids: Sequence[int]) -> str | None:
+def deaths_before(run: Run, verb: str, job_ids: Sequence[int], status: str | None = None) -> str | None:
     """Return a time just after the last of these jobs has died, or None if the bulk action is not for dead jobs."""
-    if verb not in ON_DEAD_JOBS:
+    if verb not in ON_DEAD_JOBS and status != "dlq":
         return None
     sql = """select to_jsonb(max(completed_at) + interval '1 microsecond') #>> '{}'
              from mdm.v_job
@@ -83,24 +83,25 @@ def change_in_bulk(
 
     def change(ids: Sequence[int]) -> Outcomes:
         filter = {"job_ids": list(ids)} | ({"completed_before": before} if before else {})
+        filter |= {"status": "dlq"} if before and verb == "stop" else {}
         found: Outcomes = run(act(filter, limit=len(ids), dry_run=False)) if ids else []
         return found
 
     outcomes = change(job_ids)
     missing = set(job_ids).difference(job_id for job_id, _ in outcomes)
     left = run(job_states(sorted(missing))) if missing else []
-    if verb == "stop":  # a runner has locked the job to start it, or its workflow has continued in another job
+    if verb == "stop" and not before:  # a runner has locked the job to start it, or its workflow has continued
         stopped = dict(change([job.latest_id for job in left if job.status in ("pending", "running")]))
         outcomes += stopped.items()
         left = [job for job in left if job.latest_id not in stopped]
-    fates = Counter(_fate(verb, job.status) for job in left)
+    fates = Counter(_fate(verb, job.status, was_dead=bool(before)) for job in left)
     counted = ", ".join(f"{count:,} {fate}" for fate, count in fates.most_common())
     return outcomes, f"Skipped, because they have changed meanwhile: {counted}." if left else None
 
 
-def _fate(verb: str, status: str | None) -> str:
+def _fate(verb: str, status: str | None, *, was_dead: bool) -> str:
     """Say what has become of a job that a bulk function has left out. It also leaves out locked ones."""
-    if verb in ON_DEAD_JOBS and status not in (None, "failed"):
+    if (was_dead or verb in ON_DEAD_JOBS) and status not in (None, "failed"):
         return "dead again, or locked by another action" if status == "dlq" else "replayed"
     if verb == "stop" and status in ("pending", "running"):
         return "locked by another transaction"
