@@ -3,7 +3,8 @@
 import pytest
 
 from factories.entities import add_entities, chunk, make_stale, make_type, set_searchable, stale, words
-from factories.jobs import claim_one, enqueue, make_tenant
+from factories.jobs import claim_one, enqueue, make_tenant, value
+from sessions import background, result, wait_until_blocked
 
 CLOSE_GATE = "select pg_advisory_xact_lock(1)"
 GATED_VECTOR = f"""
@@ -76,3 +77,25 @@ def test_reindex_waits_for_a_chunk_that_replaces_a_vector_which_looks_correct(co
     other.commit()
     assert chunk(conn, second)["is_last"]
     assert words(conn, entity) == {"old"}
+
+
+def test_reindex_stops_behind_a_slow_chunk_of_another_and_holds_no_row_meanwhile(conn, other, session):
+    thing = make_type(conn, searchable=["name"])
+    jobs = []
+    for name in ("slow", "quick"):
+        tenant = make_tenant(conn, name)
+        add_entities(conn, tenant, thing, [ENTITY] * 5)
+        enqueue(conn, tenant_id=tenant)
+        jobs.append(claim_one(conn))
+    make_stale(conn)
+    slow, quick = jobs
+    worker = session()
+    pid = worker.info.backend_pid
+
+    chunk(other, slow, 1)
+    running = background(lambda: [chunk(worker, quick, 1)["rows_changed"] for _ in range(4)])
+    wait_until_blocked(conn, worker, running)
+    writes = "select from pg_locks where relation = 'mdm.ddm_entity'::regclass and mode <> 'AccessShareLock'"
+    assert not value(conn, f"select exists ({writes} and pid = %s)", pid)
+    other.commit()
+    assert result(running) == [1, 1, 1, 1]
