@@ -6,6 +6,7 @@ import pytest
 
 from factories.jobs import age, call, claim_one, enqueue, fail, make_job, make_kind, make_tenant, status, statuses
 from factories.outbox import make_dead_delivery, make_delivered, make_endpoint, states
+from factories.waits import start_parent, stop_for_repair, wait
 from incli import run
 
 
@@ -57,6 +58,20 @@ def test_cancel_covers_a_started_job_but_no_dead_or_new_one(conn, dsn, by_id):
     assert "warning: 1 job is running" in said
     assert "warning: 2 jobs were running" in said
     assert [status(conn, job_id) for job_id in job_ids] == ["failed", "failed", "dlq", "pending"]
+
+
+def test_cancel_asks_again_for_a_reaction_that_it_has_not_named(conn, dsn):
+    def meanwhile():
+        if status(conn, child["id"]) == "running":
+            stop_for_repair(conn, claimed=child)
+
+    parent = start_parent(conn)
+    wait(conn, parent, {"job_kind": make_kind(conn, "order", on_death=make_kind(conn, "refund"))})
+    child = claim_one(conn, "order")
+    said = answer_after(meanwhile, dsn, "cancel", str(parent["id"]))
+    assert said.count("cancel 1 job and 1 child?") == 2
+    assert said.count(f"warning: job {child['id']}: on_death (refund) will run") == 1
+    assert statuses(conn) == {"failed": 2, "pending": 1}
 
 
 def test_retry_leaves_a_job_that_has_failed_since(conn, dsn):
