@@ -46,6 +46,10 @@ def test_plpgsql_check_finds_nothing(extensions: set[str]) -> None:
         schema.migrate(server.dsn())
         with psycopg.connect(server.dsn(), autocommit=True) as conn:
             conn.execute("create extension plpgsql_check")
+            # A trigger function is checked with its table.
+            conn.execute("""
+                create table own_outbox (id uuid, tenant_id uuid, status text, event_type text, payload jsonb);
+                select mdm.feed_outbox('own_outbox', 'event_type, event_type, id, payload')""")
             if cron:
                 conn.execute("create extension pg_cron")
             # without pg_cron the functions that schedule name a schema that is not there

@@ -11,7 +11,7 @@ import pytest
 
 from devkit.demo.hooks import answer
 from doclogins import INSTALLER
-from hostplatform.database import NORD, CommandError, running_platform
+from hostplatform.database import DEAD_MAIL, NORD, STOPPED_MAIL, CommandError, running_platform
 from hostplatform.manual import ADOPTION, PREPARE, ROLES, SWITCH, Files, go_back, guide, recipes, search_vectors
 from jobrunner import schema
 from jobrunner.kinds import HANDLERS
@@ -20,8 +20,15 @@ from servers.cluster import ROOT
 
 ASIDE, MIGRATE, CONNECT = SWITCH
 OLD_OPEN_JOBS = "select job_kind::text from mdm.aa_job where status in ('pending', 'running') order by 1"
+OLD_SEND = """update mdm.aa_job set status = 'done', attempts = attempts + 1, completed_at = now()
+    where id in (select id from mdm.aa_job where status = 'pending' and job_kind = 'email_send'
+      and available_at <= now() order by priority, available_at limit 5 for update skip locked)
+    returning payload ->> 'subject'"""
+OLD_POST = "update mdm.aa_outbox_event set status = 'dispatched' where status = 'pending' returning event_type"
+OLD_BACKLOG = """select (select count(*) from mdm.aa_job where status = 'pending' and job_kind = 'email_send')
+    + (select count(*) from mdm.aa_outbox_event where status = 'pending')"""
 # What the guide says stays after going back.
-STAND_INS = "aa_import|jobs_import_row|jobs_outbox_event"
+STAND_INS = "aa_import|jobs_import_row|jobs_outbox_event|aa_webhook_delivery|webhook_delivery_status"
 STAYS = (
     r"^CREATE TYPE mdm\.audit_action ",
     r"^CREATE INDEX ix_entity_attribute|^COMMENT ON INDEX mdm\.ix_entity_attribute",
@@ -37,17 +44,17 @@ def platform(tmp_path):
         yield platform
 
 
-def strict_files():
+def strict_files(key="A copy of the key"):
     """Return what the platform of strict.sql takes from the guide and the recipes."""
     extras = recipes(
-        "The entity's key",
+        key,
         "An audit log with another name",
         "A view for the endpoints",
         "Import tables that do not fit",
     )
-    files = Files([*guide("Adopt again"), *search_vectors(), *ADOPTION, *guide("Go back"), *extras])
-    [own_kinds] = recipes("Your own kinds")
-    files.replace("connect.sql", "do $$ begin", own_kinds.text + "do $$ begin")
+    steps = [*guide("Adopt again"), *search_vectors(), *recipes("Your own kinds"), *ADOPTION, *guide("Go back")]
+    files = Files([*steps, *extras])
+    files.texts["prepare.sql"] += "create policy mdm_jobs on mdm.aa_job to mdm_owner using (true);\n"
     return files
 
 
@@ -111,7 +118,7 @@ def failed_switch_can_be_taken_back(platform, files, prepared):
     for obstacle, message in (
         (hidden, "the restrictive policy hidden hides rows"),
         (invalid, "needs 1 to 100 recipients"),
-        (invalid.replace("email_send", "bulk_import"), "still has open imports"),
+        (invalid.replace("email_send", "bulk_import"), "this import is not finished"),
     ):
         platform.conn.execute(obstacle)
         with pytest.raises(CommandError, match=message):
@@ -120,7 +127,8 @@ def failed_switch_can_be_taken_back(platform, files, prepared):
             drop policy if exists hidden on mdm.platform_aa_job;
             delete from mdm.platform_aa_job where tenant_id = {NORD} and payload = '{{}}'""")
     go_back(platform, files)
-    assert platform.column(OLD_OPEN_JOBS) == waiting
+    # The installation has enqueued the scan too, and the index of the searchable attribute.
+    assert platform.column(OLD_OPEN_JOBS) == sorted([*waiting, "index_sync", "virus_scan"])
     assert_schema_is_as_prepared(platform, prepared)
 
 
@@ -140,7 +148,8 @@ def all_kinds_run(platform, key):
         "update mdm.ddm_entity_type set is_external_source_target = not is_external_source_target",
     )
     platform.drain()
-    assert platform.unfinished() == [{"job_kind": "export", "status": "pending", "last_error": None}]
+    export = {"job_kind": "export", "status": "pending", "last_error": None}
+    assert platform.unfinished() == [DEAD_MAIL, STOPPED_MAIL, export]
     assert set(platform.column("select job_kind from mdm.aa_job where status = 'done'")) == set(HANDLERS)
     assert set(platform.column("select virus_scan_status::text from mdm.ddm_attachment")) == {"clean"}
     assert platform.column(f"select code from mdm.ddm_entity where entity_key = '{key}'") == [key]
@@ -165,9 +174,9 @@ def platform_can_recreate_triggers_and_replace_its_functions(platform):
         where tgname ~ '^ddm_'""")
     assert len(triggers) == 3
     functions = """select pg_get_functiondef(oid) from pg_proc
-        where proname in ('feed_outbox', 'report_dispatch', 'weighted_vector', 'copy_entity_key')"""
+        where proname in ('weighted_vector', 'copy_entity_key')"""
     definitions = platform.column(functions)
-    assert len(definitions) == 4
+    assert len(definitions) == 2
     platform.execute(platform.dsn("platform"), *definitions, *triggers)
 
 
@@ -185,6 +194,8 @@ def test_platform_switches_goes_back_and_switches_again(platform):
     failed_switch_can_be_taken_back(platform, files, prepared)
 
     switch_again(platform, files)
+    keys_to_entities = "select conrelid::regclass::text from pg_constraint where conname ~ '^aa_import_row_entity_id'"
+    assert platform.column(keys_to_entities) == ["mdm.platform_import_row"]
     platform.add_operators()
     application_cannot_use_what_was_made_for_the_jobs(platform)
     platform_can_recreate_triggers_and_replace_its_functions(platform)
@@ -199,14 +210,13 @@ def test_platform_switches_goes_back_and_switches_again(platform):
     new_code_writes(platform, "handed back and forth")
     platform.execute(platform.app_dsn(), "update mdm.ddm_entity_type_attribute set sortable = attribute_key = 'area'")
     upload(platform, "kie")
-    with pytest.raises(CommandError, match="let the imports finish"):
+    with pytest.raises(CommandError, match=r"the import .* is not finished"):
         go_back(platform, files)
     platform.drain("bulk_import")
     go_back(platform, files)
     assert_schema_is_as_prepared(platform, prepared)
     waiting = Counter(platform.column(OLD_OPEN_JOBS))
-    del waiting["outbox_dispatch"]
-    assert waiting == {"email_send": 2, "virus_scan": 2, "index_sync": 1, "export": 1}
+    assert waiting == {"email_send": 2, "virus_scan": 2, "index_sync": 1, "export": 1, "outbox_dispatch": 1}
     assert platform.column("select count(*) from mdm.ddm_attachment where virus_scan_status = 'pending'") == [2]
     assert old_workers_deliver(platform, "handed back") == (1, 1)
     old_code_writes(platform, "gone back")
@@ -221,11 +231,107 @@ def test_platform_switches_goes_back_and_switches_again(platform):
     assert platform.column("select event_type from mdm.platform_outbox_event where status = 'pending'") == []
 
 
+@contextmanager
+def repeating(dsn, *steps):
+    """Call each step again and again, with a connection of its own. Any error fails the test."""
+    stopped = threading.Event()
+
+    def repeat(step):
+        with psycopg.connect(dsn, autocommit=True) as conn:
+            while not stopped.wait(0.02):
+                with conn.transaction():
+                    step(conn)
+
+    with ThreadPoolExecutor() as pool:
+        running = [pool.submit(repeat, step) for step in steps]
+        try:
+            yield
+        finally:
+            stopped.set()
+            for each in running:
+                each.result()
+
+
+class Orders:
+    """An application that sends a mail and an event for each order, and asks again for the mails of earlier ones."""
+
+    def __init__(self):
+        self.names = []
+        self.sent = []
+        self.posted = []
+
+    def place(self, conn, outbox):
+        """Return the keys to ask for."""
+        name = f"order {len(self.names)}"
+        conn.execute(f"insert into mdm.{outbox} (tenant_id, event_type) values ({NORD}, '{name}')")
+        self.names.append(name)
+        return name, self.names[len(self.names) // 3], self.names[len(self.names) * 3 // 4]
+
+    def old_code(self, conn):
+        for key in self.place(conn, "aa_outbox_event"):
+            conn.execute(f"""insert into mdm.aa_job (tenant_id, job_kind, payload, idempotency_key)
+                values ({NORD}, 'email_send', {mail(key)}, '{key}') on conflict do nothing""")
+
+    def new_code(self, conn):
+        for key in self.place(conn, "platform_outbox_event"):
+            conn.execute(
+                f"select mdm.enqueue_email({NORD}, {mail(key)}, jsonb_build_object('idempotency_key', '{key}'))"
+            )
+
+    def old_worker(self, conn):
+        self.sent += [subject for (subject,) in conn.execute(OLD_SEND)]
+        self.posted += [name for (name,) in conn.execute(OLD_POST)]
+
+    def wait_for(self, count):
+        wanted = len(self.names) + count
+        eventually(lambda: len(self.names) >= wanted)
+
+
+def test_each_mail_and_event_goes_out_once_across_the_switch_and_the_way_back(platform):
+    platform.load("strict.sql")
+    platform.conn.execute("""
+        delete from mdm.aa_job where status in ('running', 'failed');
+        create unique index on mdm.aa_job (tenant_id, job_kind, idempotency_key)""")
+    files = strict_files("The entity's key")
+    files.texts["restore.sql"] += "alter table mdm.ddm_entity rename entity_key to code;"
+    with platform.copy("rehearsal") as rehearsal:
+        files.rehearse(rehearsal)
+    orders = Orders()
+    app = platform.app_dsn()
+
+    with repeating(app, orders.old_code):
+        with repeating(app, orders.old_worker):
+            platform.shell(PREPARE)
+            eventually(lambda: len(orders.sent) > 5)
+        orders.wait_for(5)
+    for command in SWITCH:
+        platform.shell(command)
+    platform.add_operators()
+
+    with repeating(app, orders.new_code):
+        orders.wait_for(5)
+        platform.shell(CONNECT)
+        with platform.running("email_send", "outbox_dispatch"):
+            wanted = orders.names[-1]
+            eventually(lambda: wanted in platform.subjects() and len(platform.consumer.received) > 5)
+        orders.wait_for(5)
+    go_back(platform, files)
+
+    with repeating(app, orders.old_worker):
+        with repeating(app, orders.old_code):
+            orders.wait_for(len(orders.names) // 2)
+        eventually(lambda: platform.column(OLD_BACKLOG) == [0])
+    everything = sorted([*orders.names, "was pending"])
+    assert sorted([*orders.sent, *platform.subjects()]) == everything
+    assert sorted([*orders.posted, *(each.body["type"] for each in platform.consumer.received)]) == everything
+    old_code_writes(platform, "gone back")
+
+
 def test_key_is_not_copied_while_a_forced_policy_hides_entities(platform):
     platform.load("strict.sql")
     platform.conn.execute("alter table mdm.ddm_entity force row level security")
     platform.follow(guide("Keep a reindex out of your history"))
-    [block] = recipes("The entity's key")
+    [block] = recipes("A copy of the key")
     with pytest.raises(CommandError, match="a policy hides entities"):
         platform.psql("platform", block.text)
     platform.psql(platform.server.user, block.text[block.text.index("do $$") :])
@@ -323,13 +429,9 @@ def traffic(platform, writers=(slice(None), slice(None, None, -1))):
 
 def prepare_fitting_files(platform):
     platform.load("fitting.sql")
-    steps = [
-        block
-        for block in ADOPTION
-        if block not in guide("Set your own tables aside", "Feed the outbox", "Move your jobs")
-    ]
+    needless = guide("Set your own tables aside", "Feed the outbox", "Move your jobs")
+    steps = [block for block in ADOPTION if block not in needless]
     files = Files([*steps, *recipes("An audit log with another name")])
-    files.leave_out("prepare.sql", r"on mdm\.aa_job|on mdm\.aa_outbox_event")
     with platform.copy("rehearsal") as rehearsal:
         files.rehearse(rehearsal)
 

@@ -22,6 +22,8 @@ TRIGGERS = {
     "ddm_entity_type": "ddm_entity_type_gin_backfill",
     "ddm_entity_type_attribute": "ddm_entity_type_attribute_index_sync",
 }
+STAND_INS = """select string_agg(oid::regclass::text, ', ') from pg_class
+    where relkind = 'r' and relowner in ('mdm_platform'::regrole, 'mdm_entity_owner'::regrole)"""
 UPLOAD = "insert into mdm.{} (tenant_id, storage_key, size_bytes) select id, 'a', 1 from mdm.aa_tenant"
 EVENT = "insert into mdm.aa_outbox_event (tenant_id, event_type, {0}) select id, {1}, {2} from mdm.aa_tenant"
 
@@ -31,7 +33,9 @@ def platform(fresh_dsn, connect):
     """A platform without mdm jobs, whose own tables are like our stand-ins."""
     conn = connect(dsn=fresh_dsn)
     make_tenant(conn)
+    conn.execute(f"create view keeps_them as select from {value(conn, STAND_INS)}")
     uninstall(fresh_dsn)
+    conn.execute("drop view keeps_them")
     conn.execute("do $$ begin create role acme nologin; exception when duplicate_object then null; end $$")
     conn.execute("grant usage, create on schema mdm to acme")
     for table in TRIGGERS:
@@ -68,11 +72,14 @@ def test_first_installation_creates_the_triggers_and_an_upgrade_does_not(pg_serv
 
     platform.execute("""insert into mdm.aa_audit_log (action, object_type, object_id)
         values ('job_done', 'job', '700'), ('job_done', 'job', gen_random_uuid()), ('job_done', 'entity', '900')""")
+    platform.execute(UPLOAD.format("ddm_attachment"))
     install()
     assert triggers(platform) == TRIGGERS
-    assert "full_text_only" in value(platform, "select pg_get_triggerdef(oid) from pg_trigger where tgname ~ '_sync$'")
     platform.execute(UPLOAD.format("ddm_attachment"))
-    assert platform.execute("select id, job_kind from mdm.aa_job").fetchall() == [(701, "virus_scan")]
+    assert platform.execute("select id, job_kind from mdm.aa_job order by id").fetchall() == [
+        (701, "virus_scan"),  # for the upload that was waiting
+        (702, "virus_scan"),
+    ]
 
     platform.execute("drop trigger ddm_attachment_virus_scan on mdm.ddm_attachment")
     install()

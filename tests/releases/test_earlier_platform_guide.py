@@ -7,7 +7,7 @@ from devkit.demo.clamd import MARKER
 from doclogins import INSTALLER
 from docpages import blocks
 from hostplatform.database import NORD, running_platform
-from hostplatform.manual import Files, go_back, guide, recipes, remove_obstacles, statements_of
+from hostplatform.manual import DROP_OWN_FEED, Files, go_back, guide, remove_obstacles, statements_of
 from jobrunner import schema
 from releases.versions import execute, printed_by
 from servers.cluster import ROOT
@@ -65,9 +65,12 @@ def test_platform_upgrades_with_the_printed_statement_and_can_go_back(tmp_path):
         assert platform.column(statuses) == ["infected"]
 
         platform.execute(platform.app_dsn(), f"select mdm.send_email({NORD}, '{{bob@example.org}}', 'unsent', 'Hallo')")
-        platform.follow(recipes("Adopted before 0.16.0"))
+        platform.conn.execute(f"grant platform to {INSTALLER}")
         files = Files(guide("Go back"))
+        close_moved = "update mdm.platform_aa_job set status = 'done' where moved_to is not null;\n"
+        files.texts["hand-back.sql"] = close_moved + DROP_OWN_FEED + files.texts["hand-back.sql"]
         files.leave_out("restore.sql", r"mdm\.aa_email_log")
         go_back(platform, files)
         mails = "select payload ->> 'subject', status::text from mdm.aa_job where status <> 'done' order by 1"
-        assert platform.conn.execute(mails).fetchall() == [("unsent", "pending"), ("was dlq", "dlq")]
+        expected = [("unsent", "pending"), ("was dlq", "dlq"), ("was failed", "failed")]
+        assert platform.conn.execute(mails).fetchall() == expected

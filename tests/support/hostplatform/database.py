@@ -2,6 +2,7 @@
 
 import json
 import re
+import signal
 import subprocess
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
@@ -19,11 +20,14 @@ from docpages import Session, environment
 from factories.attachments import running_clamd
 from factories.jobs import Connection, rows, value, violations
 from jobrunner.kinds import HANDLERS
-from runnerkit import run
+from runnerkit import jobrunner, run
 from servers.cluster import PgServer, end_sessions, running_server
 
 NORD = "md5('Nord')::uuid"
 PASSWORD = "secret"
+# The ended jobs of rows.sql, once they have moved.
+DEAD_MAIL = {"job_kind": "email_send", "status": "dlq", "last_error": "mailbox full"}
+STOPPED_MAIL = {"job_kind": "email_send", "status": "failed", "last_error": None}
 OPERATORS = """
     create role indexer login in role mdm_indexer;
     create role ops login in role mdm_admin, mdm_monitor;
@@ -114,6 +118,14 @@ class Platform:
         code, _, log = run(self.dsn("runner"), "--kinds", ",".join(kinds or HANDLERS), "--drain", **environ)
         assert code == 0, log
         return log
+
+    @contextmanager
+    def running(self, *kinds):
+        """Keep a runner at work, and then stop it gracefully."""
+        with jobrunner(self.dsn("runner"), "--kinds", ",".join(kinds), **self.environ) as runner:
+            yield
+            runner.signal(signal.SIGTERM)
+            assert runner.end() == 0, runner.log
 
     def column(self, query):
         return [each for (each,) in self.conn.execute(query)]

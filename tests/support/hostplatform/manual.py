@@ -48,6 +48,8 @@ ROLES = guide("Create the roles")
 CHECK, MIGRATE = guide("Remove the obstacles, and install")
 SWITCH = guide("Switch production")[0].lines
 [PREPARE] = re.findall(r"`(psql .* prepare\.sql)`", (PAGES / "platform-tables.md").read_text(encoding="utf-8"))
+# For a platform that has copied these functions from an earlier guide.
+DROP_OWN_FEED = "drop function if exists mdm.feed_outbox(), mdm.report_dispatch() cascade;\n"
 ADOPTION = [
     upload_grants(),
     *(

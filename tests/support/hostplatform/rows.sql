@@ -24,7 +24,8 @@ select md5('Nord')::uuid, 'was ' || s, s from unnest(enum_range(null::outbox_sta
 insert into aa_job (tenant_id, job_kind, status, payload, attempts, idempotency_key, last_error)
 select md5('Nord')::uuid, 'email_send', s,
   jsonb_build_object('to', array['ada@example.org'], 'subject', 'was ' || s, 'text', 'Hallo'), 1,
-  case when s <> 'running' then 'welcome' end, case s when 'dlq' then 'mailbox full' end
+  case when s in ('failed', 'pending') then 'welcome' when s <> 'running' then s::text end,
+  case s when 'dlq' then 'mailbox full' end
 from unnest('{done, dlq, failed, running, pending}'::job_status[]) s;
 insert into aa_job (tenant_id, job_kind, payload) values (md5('Süd')::uuid, 'reindex', '{"entity_type": "city"}');
 insert into aa_email_log (tenant_id, job_id, recipient, subject, status, sent_at)

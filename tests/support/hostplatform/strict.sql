@@ -11,7 +11,8 @@ create view v_job_dlq with (security_invoker) as select id, job_kind, last_error
 
 drop table aa_import_row;
 alter table aa_import rename to aa_import_job;
-create table aa_import_row (import_job_id uuid not null references aa_import_job, raw_data jsonb not null);
+create table aa_import_row (
+  import_job_id uuid not null references aa_import_job, raw_data jsonb not null, entity_id uuid references ddm_entity);
 
 alter table ddm_entity rename entity_key to code;
 

@@ -4,17 +4,19 @@ do $$
 declare
   c_role constant name := current_user;
   c_timeout constant text := current_setting('lock_timeout');
-begin
-  if not exists (
-    select
+  -- The name has a number if a table that the platform has set aside holds the plain one. The migration then missed it.
+  c_key constant name := (
+    select min(k.conname)
     from pg_catalog.pg_constraint k
-    where k.conname = 'aa_import_row_entity_id_fkey' and k.connamespace = 'mdm'::regnamespace)
-  then
+    where k.conrelid = 'mdm.aa_import_row'::regclass
+      and k.conname ~ '^aa_import_row_entity_id_fkey[0-9]*$');
+begin
+  if c_key is null then
     return;
   end if;
   call pg_temp.act_as('mdm_owner');
   set local lock_timeout = '10s';
-  call pg_temp.run_with_retries($retry$call pg_temp.if_stand_in('mdm.aa_import_row', $drop$
+  call pg_temp.run_with_retries(format($retry$call pg_temp.if_stand_in('mdm.aa_import_row', $drop$
     do $lock$
     begin
       -- Queuing behind an index build would only hold up the platform. Autovacuum has no user, and gives way.
@@ -41,8 +43,8 @@ begin
       end if;
     end
     $lock$;
-    alter table mdm.aa_import_row drop constraint aa_import_row_entity_id_fkey;
-  $drop$);$retry$);
+    alter table mdm.aa_import_row drop constraint %I;
+  $drop$);$retry$, c_key));
   perform set_config('lock_timeout', c_timeout, true);
   call pg_temp.act_as(c_role);
 exception

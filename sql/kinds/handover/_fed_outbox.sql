@@ -1,0 +1,87 @@
+-- A platform's own outbox that feeds ours.
+
+-- Returns that table, or NULL. Its trigger tells, so the table may be renamed.
+create or replace function mdm._fed_outbox()
+returns regclass
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return (
+    select t.tgrelid
+    from pg_catalog.pg_depend d
+    join pg_catalog.pg_trigger t on t.tableoid = d.classid and t.oid = d.objid
+    where d.refclassid = 'pg_catalog.pg_proc'::regclass
+      and d.refobjid = 'mdm.copy_fed_events()'::regprocedure
+    limit 1);
+end
+$$;
+
+-- Copies the pending events of p_source, called e, that meet p_condition: returns the statement for that, and a query
+-- for whether there are any. Even an insert of no rows would enqueue a job.
+create or replace function mdm._copy_events_statements(
+  p_source text,
+  p_condition text,
+  p_columns text,
+  out o_exists text,
+  out o_insert text)
+returns record
+language sql
+immutable
+parallel safe
+as $$
+  -- created_at is unqualified on purpose: where the table has no such column, it refers to the outer row.
+  select 'select exists (select ' || s.events || ')', format('
+    insert into mdm.aa_outbox_event (
+      platform_event_id, tenant_id, created_at, event_type, object_type, object_id, payload)
+    select c.*
+    from (select now()) absent (created_at)
+    cross join lateral (select id, tenant_id, created_at, %s %s) c
+    order by 3, row_number() over ()', p_columns || chr(10), s.events)
+  from format('from %s e where e.status = ''pending'' and %s', p_source, p_condition) s (events);
+$$;
+
+-- Raises MJ004 if the platform feeds our outbox with functions of its own. Beside ours, they would copy each event
+-- twice, or report one as dispatched that was handed back.
+create or replace function mdm._refuse_own_feed()
+returns void
+language plpgsql
+as $$
+begin
+  if exists (select from pg_catalog.pg_trigger t where t.tgfoid = to_regprocedure('mdm.feed_outbox()')) then
+    raise exception using errcode = 'MJ004', message = 'your own function mdm.feed_outbox() feeds the outbox',
+      hint = 'In one transaction with this call, first drop it and mdm.report_dispatch(), with CASCADE.';
+  end if;
+end
+$$;
+
+-- Disconnects the platform's outbox, and closes the open copies of its events, which are still pending there.
+-- Copies that its own functions have made are closed too.
+create or replace function mdm._stop_feeding(p_reason text)
+returns void
+language plpgsql
+as $$
+declare
+  c_table constant regclass := mdm._fed_outbox();
+begin
+  if c_table is not null then
+    execute format('
+      drop trigger if exists mdm_feed_outbox on %1$s;
+      drop trigger if exists mdm_feed_outbox_again on %1$s;
+      drop policy if exists mdm_feed_outbox on %1$s;
+      drop trigger if exists mdm_report_dispatch on mdm.aa_outbox_event', c_table);
+  end if;
+  with closed as (
+    update mdm.aa_outbox_event e
+    set dispatched_at = clock_timestamp()
+    where e.dispatched_at is null
+      and to_jsonb(e) ->> 'platform_event_id' is not null
+    returning e.id)
+  update mdm.aa_webhook_delivery d
+  set status = 'dlq', completed_at = clock_timestamp(), job_id = null, lease_no = null, last_error = p_reason
+  from closed c
+  where d.event_id = c.id
+    and d.status in ('pending', 'failed');
+end
+$$;

@@ -1,0 +1,157 @@
+"""mdm.feed_outbox connects an outbox that the platform keeps."""
+
+import psycopg
+import pytest
+
+from factories.former_queue import hand_back
+from factories.jobs import claim, refused, value
+from factories.outbox import make_endpoint, make_event, states, store, take
+
+OWN_OUTBOX = """
+    create type own_status as enum ('pending', 'dispatched', 'failed', 'skipped');
+    create table own_outbox (
+      id serial primary key,
+      tenant_id uuid,
+      name text not null,
+      entity_id uuid default gen_random_uuid(),
+      body json not null default '{"a": 1}',
+      status own_status not null default 'pending');
+    alter table own_outbox enable row level security"""
+COLUMNS = "name, 'entity', entity_id, body"
+
+
+@pytest.fixture(autouse=True)
+def own_outbox(conn, tenant):
+    """The call changes our outbox, which other tests share."""
+    with conn.transaction(force_rollback=True):
+        conn.execute(OWN_OUTBOX)
+        make_endpoint(conn, tenant)
+        yield
+
+
+def feed(conn, columns=COLUMNS, table="own_outbox"):
+    with conn.transaction():
+        return value(conn, "select mdm.feed_outbox(%s, %s)", table, columns)["copied"]
+
+
+def write(conn, *names, status="pending"):
+    conn.execute(
+        "insert into own_outbox (tenant_id, name, status) select id, unnest(%s::text[]), %s from mdm.aa_tenant",
+        (list(names), status),
+    )
+
+
+def copies(conn):
+    return value(conn, "select array(select event_type from mdm.aa_outbox_event order by id)")
+
+
+def own_states(conn):
+    return value(conn, "select array(select status::text from own_outbox order by id)")
+
+
+def dispatch(conn, status):
+    conn.execute("update mdm.aa_webhook_delivery set attempts = 1000, available_at = now() where status = 'failed'")
+    conn.execute("select mdm.enqueue_job('outbox_dispatch')")
+    [job] = claim(conn, "outbox_dispatch")
+    store(conn, job, take(conn, job), status, error=None if status == 204 else "refused")
+
+
+def test_pending_events_are_copied_once_and_in_order(conn):
+    write(conn, "c", "b")
+    write(conn, "history", status="dispatched")
+    user = value(conn, "select current_user")
+    assert feed(conn) == 2
+    assert value(conn, "select current_user") == user
+    assert feed(conn) == 0
+    write(conn, "z", "a")
+    write(conn, "later", status="skipped")
+    conn.execute("update own_outbox set body = '{}'")
+    assert value(conn, "select count(*) from mdm.aa_job") == 2
+    conn.execute("update own_outbox set status = 'pending' where name <> 'history'")
+    assert copies(conn) == ["c", "b", "z", "a", "later"]
+    same = """select count(*) from mdm.aa_outbox_event e join own_outbox o on o.id = e.platform_event_id
+        where (e.object_type, e.object_id, e.tenant_id) = ('entity', o.entity_id::text, o.tenant_id)
+          and e.payload = '{"a": 1}' """
+    assert value(conn, same) == 4
+
+
+@pytest.mark.parametrize(("answer", "status"), [(204, "dispatched"), (500, "failed")])
+def test_result_is_reported_also_after_renames(conn, answer, status):
+    feed(conn)
+    conn.execute("alter table own_outbox rename name to event_type")
+    feed(conn, COLUMNS.replace("name", "event_type"))
+    conn.execute("""alter table own_outbox rename to renamed;
+        insert into renamed (tenant_id, event_type) select id, 'a' from mdm.aa_tenant""")
+    for _ in range(2):
+        dispatch(conn, answer)
+    assert value(conn, "select status::text from renamed") == status
+    assert copies(conn) == ["a"]
+
+
+def test_open_events_stay_pending_on_the_way_back(conn, tenant):
+    feed(conn)
+    write(conn, "delivered")
+    dispatch(conn, 204)
+    write(conn, "retrying")
+    dispatch(conn, 500)
+    write(conn, "new")
+    write(conn, "newer")
+    conn.execute("alter table old_job alter tenant_id drop not null, alter job_kind type text")
+    assert hand_back(conn) == {"moved": 1}
+    assert value(conn, "select job_kind from old_job") == "outbox_dispatch"
+    write(conn, "afterwards")
+    assert own_states(conn) == ["dispatched", *["pending"] * 4]
+    assert states(conn) == ["delivered", "dlq"]
+    assert value(conn, "select count(*) from mdm.aa_outbox_event where dispatched_at is null") == 0
+    assert value(conn, "select count(*) from pg_policy where polrelid = 'own_outbox'::regclass") == 0
+    assert feed(conn) == 4
+
+    never_fed = make_event(conn, tenant)
+    hand_back(conn)
+    assert value(conn, "select id from mdm.aa_outbox_event where dispatched_at is null") == never_fed
+
+
+@pytest.mark.parametrize(
+    ("change", "columns", "cause"),
+    [
+        ("", "name, 'entity', entity_id", "more target columns"),
+        ("", "name, 'entity', entity_id, payload", 'column "payload" does not exist'),
+        ("", "name, 'entity', entity_id, name", "is of type jsonb"),
+        ("create function f(text) returns text return $1", "f(name), 'entity', entity_id, body", "f(text)"),
+        ("alter table own_outbox drop id", COLUMNS, 'column "id" does not exist'),
+        ("alter type own_status rename value 'failed' to 'dead'", COLUMNS, '"failed"'),
+    ],
+)
+def test_mistake_fails_the_call_and_not_the_platforms_writes(conn, change, columns, cause):
+    conn.execute(change)
+    with refused("MJ005", match=cause):
+        feed(conn, columns)
+    write(conn, "a")
+    assert copies(conn) == []
+
+
+def test_function_that_the_triggers_may_not_call_fails_the_call(conn):
+    conn.execute("create function f(text) returns text language plpgsql as 'begin return $1; end'")
+    conn.execute("revoke all on function f from public")
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        feed(conn, COLUMNS.replace("name", "public.f(name)"))
+
+
+def test_second_source_of_events_is_refused(conn):
+    with refused("MJ005", match="an outbox of your own"):
+        feed(conn, table="mdm.aa_outbox_event")
+    feed(conn)
+    with refused("MJ005", match="p_table must be public.own_outbox"):
+        feed(conn, table="old_job")
+    conn.execute("""
+        create function mdm.feed_outbox() returns trigger language plpgsql as 'begin return null; end';
+        create trigger feed_outbox after insert on own_outbox execute function mdm.feed_outbox()""")
+    for function in feed, hand_back:
+        with refused("MJ004", match="your own function"), conn.transaction():
+            function(conn)
+
+
+def test_restrictive_policy_is_refused(conn):
+    conn.execute("create policy hidden on own_outbox as restrictive using (false)")
+    with refused("MJ007", match="the restrictive policy hidden"):
+        feed(conn)
