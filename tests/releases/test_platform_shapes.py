@@ -9,6 +9,7 @@ from factories.jobs import call, claim_one, make_tenant, value
 from factories.uploads import claimed_import, run_chunks
 from jobrunner import schema
 from jobrunner.kinds.bulk_import import import_file
+from jobrunner.schema.obstacles import find_obstacles
 from releases.versions import printed_by
 
 COMMIT = "dab9bfcb"
@@ -89,7 +90,7 @@ def test_platform_works_as_before(empty_dsn, connect, lines, has_recipes):
 
     schema.migrate(empty_dsn)
     assert "deleting or restoring" not in lines.text
-    assert "does not have all" not in lines.text
+    assert find_obstacles(conn) == []
     assert build_indexes(conn) == indexes
     import_file(conn, io.BytesIO(b"code,name\nber,Berlin\n"), tenant=tenant, entity_type=key, key="code")
     conn.commit()
