@@ -19,6 +19,7 @@ declare
   c_role constant name := current_user;
   c_lock_timeout constant text := current_setting('lock_timeout');
   c_messages constant text := current_setting('client_min_messages');
+  c_jit constant text := current_setting('jit');  -- see obstacles/survey.sql
   v_revision int;  -- of these files
   v_installed int;  -- the revision of the database
   v_incomplete text[];  -- the lists with a function or view that the database lacks
@@ -218,7 +219,8 @@ begin
     end if;
   end loop;
 
-  perform set_config('lock_timeout', c_lock_timeout, true), set_config('client_min_messages', c_messages, true);
+  perform set_config('lock_timeout', c_lock_timeout, true), set_config('client_min_messages', c_messages, true),
+    set_config('jit', c_jit, true);
   if v_is_current then
     raise notice 'mdm jobs: nothing was changed, because schema mdm is up to date';
   end if;

@@ -35,7 +35,6 @@ def find_obstacles(conn: Connection) -> list[Obstacle]:
             "mdm.adopting": "owners" if copy.lacks_owners else "",
             "mdm.has_kinds": str(has_kinds),
             "mdm.with_kinds": str(has_kinds),
-            "jit": "off",
         }
         bookkeeping.configure(conn, settings)
         run_files(conn, [*phase_files("inventory", engine_only=not has_kinds), "setup/obstacles/survey.sql"])

@@ -11,6 +11,10 @@
 -- routines. Our roles may not exist then.
 -- `jobrunner doctor` runs some of them with mdm.is_doctor on. Its login may read only the catalogs, and will not add
 -- the labels and grants that an installer would.
+
+-- The planner expects 100 elements in each JSON array, so JIT would spend seconds on checks that take milliseconds.
+set local jit = off;
+
 do $$
 declare
   c_owner constant name := coalesce(

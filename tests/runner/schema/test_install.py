@@ -13,6 +13,8 @@ from jobrunner import schema
 from jobrunner.errors import ConnectError, SchemaError
 from jobrunner.schema import files as sqlfiles
 from jobrunner.schema import install as module
+from jobrunner.schema.obstacles import find_obstacles
+from planner.plans import watching
 
 
 def test_listed_files_refuses_a_line_that_psql_would_take_differently(
@@ -125,3 +127,11 @@ def test_migrate_error_names_the_file_and_leaves_nothing(
     monkeypatch.undo()
     schema.migrate(empty_dsn)
     assert schema.check(empty_dsn).current
+
+
+@pytest.mark.new_sessions
+def test_search_for_obstacles_compiles_nothing(conn: psycopg.Connection[Any]) -> None:
+    with watching(conn) as watch:
+        assert find_obstacles(conn) == []
+    assert watch.plans
+    assert not watch.jit
