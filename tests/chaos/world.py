@@ -19,7 +19,6 @@ import psycopg
 from devkit import devserver
 from devkit.devserver import Server
 from factories.jobs import call, make_kind
-from jobrunner import schema
 from runnerkit import Command, eventually
 from servers.cluster import ROOT, running_server
 
@@ -77,8 +76,7 @@ class World:
 def world(options: Namespace) -> Iterator[World]:
     """A fresh server with the schema and the table of effects."""
     sys.path.insert(0, str(ROOT / "runner"))
-    with running_server(**OPTIONS) as server, tempfile.TemporaryDirectory(prefix="chaos-") as marks:
-        schema.migrate(server.dsn())
+    with running_server(migrated=True, **OPTIONS) as server, tempfile.TemporaryDirectory(prefix="chaos-") as marks:
         with psycopg.connect(server.dsn(), autocommit=True) as conn:
             conn.execute(TABLE)
         yield World(options, server, Path(marks))

@@ -8,8 +8,9 @@ from contextlib import contextmanager
 import psycopg
 from psycopg import sql
 
+from devkit.devserver import Server
 from jobrunner import schema
-from servers.cluster import PgServer, database, running_server
+from servers.cluster import PgServer, cluster_files, database, running_server, vacuum_catalogs
 
 INSTALLER = "installer"
 # The grants in the manual use these names, which the installation guide introduces.
@@ -21,14 +22,17 @@ APPLICATION = "application"
 @contextmanager
 def installed_server() -> Iterator[PgServer]:
     """Start a server on which a database owner with CREATEROLE has installed the databases `engine` and `kinds`."""
-    with running_server() as running:
-        server = PgServer(running, str(running.socket_dir), running.port, running.superuser)
-        with psycopg.connect(server.dsn("postgres"), autocommit=True) as conn:
-            conn.execute(f"create role {INSTALLER} login createrole createdb")
-            for name in ("engine", "kinds"):
-                conn.execute(f"create database {name} owner {INSTALLER}")
-                schema.migrate(as_login(server.dsn(name), INSTALLER), engine_only=name == "engine")
-        yield server
+    with running_server(cluster_files("manual", _install)) as running:
+        yield PgServer(running, str(running.socket_dir), running.port, running.superuser)
+
+
+def _install(server: Server) -> None:
+    with psycopg.connect(server.dsn("postgres"), autocommit=True) as conn:
+        conn.execute(f"create role {INSTALLER} login createrole createdb")
+        for name in ("engine", "kinds"):
+            conn.execute(f"create database {name} owner {INSTALLER}")
+            schema.migrate(as_login(server.dsn(name), INSTALLER), engine_only=name == "engine")
+            vacuum_catalogs(server.dsn(name))
 
 
 def as_login(uri: str, login: str) -> str:

@@ -9,7 +9,6 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from factories.jobs import Connection, call, claim_one, enqueue, heard, make_kind, status
-from jobrunner import schema
 from runnerkit import eventually, serving
 from servers.cluster import running_server
 
@@ -19,8 +18,7 @@ KIND = "global"
 @pytest.fixture(scope="module")
 def dsn() -> Iterator[str]:
     """A database of a server that can prepare transactions."""
-    with running_server(max_prepared_transactions="10") as server:
-        schema.migrate(server.dsn())
+    with running_server(migrated=True, max_prepared_transactions="10") as server:
         yield server.dsn()
 
 
