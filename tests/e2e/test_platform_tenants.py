@@ -39,7 +39,6 @@ AIMED = {
     "'value', 'new', '1 day', false, :tenant": "put_value",
     "'parts', 'new', 'new', 2, '1 day', :tenant": "add_value_part",
     "'{value}'": "get_values find_values delete_values drop_values",
-    "'parts'": "get_value_parts",
     "'nightly', '0 4 * * *', 'export', '{}', :tenant": "set_schedule",
     """'nightly', '{"missed": "skip"}', :tenant""": "alter_schedule",
     "'nightly', :tenant": "pause_schedule resume_schedule run_schedule drop_schedule",
@@ -67,7 +66,7 @@ AIMED = {
 }
 # The others need not tell Süd anything either: they serve the whole queue, or jobs of a sort that Süd has not.
 GENERAL = {
-    "": """active_tenant_setting check_job_invariants close_batches compact_outbox expire_jobs first_job_at
+    "": """active_tenant_setting check_job_invariants close_batches expire_jobs first_job_at
         give_up_deliveries is_bound_login isolation_problems job_backlog job_forecast job_incidents job_metrics
         job_overview job_rates job_runners job_schema_revision job_schema_version job_stats job_warnings purge_jobs
         recover_stale_jobs require_isolation require_visible_rows resolve_waits restore_seed_rows run_schedules

@@ -29,7 +29,7 @@ from factories.jobs import (
     value,
     violations,
 )
-from factories.outbox import make_endpoint, make_event
+from factories.outbox import compact, make_endpoint, make_event
 from jobrunner.db.call import send
 from jobrunner.db.queries.confirmed import each_if_unchanged
 from jobrunner.db.queries.operator import discard_job
@@ -282,7 +282,7 @@ def test_replay_of_deliveries_beside_the_compaction_of_their_event(conn: Connect
         )
     holder, compacting, replaying = session(autocommit=False), session(), session()
     holder.execute("select from mdm.aa_webhook_delivery where endpoint_id = %s for update", (delivered,))
-    compaction = background(value, compacting, "select mdm.compact_outbox()")
+    compaction = background(compact, compacting)
     wait_until_blocked(conn, compacting, compaction)
     replay = background(value, replaying, "select mdm.replay_deliveries(%s)", dead)
     wait_until_blocked(conn, replaying, replay)

@@ -3,7 +3,7 @@
 import pytest
 
 from factories.jobs import audit, claim_one, refused, value
-from factories.outbox import make_delivered, make_endpoint, make_event, states, store, take, undispatched
+from factories.outbox import compact, make_delivered, make_endpoint, make_event, states, store, take, undispatched
 
 DELETE = "delete from mdm.aa_webhook_endpoint"
 
@@ -37,7 +37,7 @@ def test_two_administrators_requeue_an_event_once(conn, overlap, endpoint_id):
 def test_event_that_compaction_is_deleting_is_reported_as_missing(conn, overlap, endpoint_id):
     make_delivered(conn, endpoint_id, 1)
     conn.execute("update mdm.aa_outbox_event set dispatched_at = '2020-01-01'")
-    result = overlap(lambda session: value(session, "select mdm.compact_outbox()"), resending(endpoint_id))
+    result = overlap(compact, resending(endpoint_id))
     assert result["resent"] == 0
     assert result["retention_cutoff"] is not None
 
@@ -45,7 +45,7 @@ def test_event_that_compaction_is_deleting_is_reported_as_missing(conn, overlap,
 def test_compaction_spares_an_event_that_is_being_requeued(conn, overlap, endpoint_id):
     make_delivered(conn, endpoint_id, 1)
     conn.execute("update mdm.aa_outbox_event set dispatched_at = '2020-01-01'")
-    assert overlap(resending(endpoint_id), lambda session: value(session, "select mdm.compact_outbox()")) == 0
+    assert overlap(resending(endpoint_id), compact) == 0
     assert states(conn) == ["pending"]
 
 

@@ -8,3 +8,6 @@ set mdm.triggers_of_kinds = '{aa_import_bulk_import, aa_outbox_event_dispatch, a
 
 -- Each file in obstacles/ appends a statement, which the preflight runs among its own checks.
 set mdm.checks_of_kinds = '';
+-- The public functions that compat/drop_obsolete.sql drops, each with its successor.
+set mdm.removed_of_kinds = '{"claim_deliveries(bigint, bigint, int, int)": "claim_webhooks",
+  "record_deliveries(bigint, bigint, jsonb)": "record_webhooks", "compact_outbox(int)": "cleanup_step"}';

@@ -31,6 +31,11 @@ def get(conn, *names):
     return {row["name"]: (row["value"], row["parts"]) for row in call(conn, "get_values", names=list(names))}
 
 
+def parts(conn, name):
+    found = call(conn, "find_values", names=[name], options=Jsonb({"with_parts": True}))
+    return [each["part"] for row in found for each in row["find_values"]["part_values"]]
+
+
 def test_value_is_replaced_until_it_is_final_or_deleted(producer):
     assert [put(producer, "a", b"1"), put(producer, "a", b"2", is_final=True), put(producer, "a", b"3")] == [1, 1, 0]
     assert get(producer, "a", "b") == {"a": (b"2", 0)}
@@ -43,7 +48,7 @@ def test_parts_are_counted_once_and_read_in_order(producer):
     assert [add(producer, "a", part, place=place) for part, place in places] == [1, 2, 3, 3]
     put(producer, "a", b"head")
     assert get(producer, "a") == {"a": (b"head", 3)}
-    assert [row["part"] for row in call(producer, "get_value_parts", name="a")] == ["x", "z", "y"]
+    assert parts(producer, "a") == ["x", "z", "y"]
 
 
 def test_concurrent_parts_each_see_their_own_count(connect):
@@ -59,7 +64,7 @@ def test_expired_value_is_absent_and_maintenance_deletes_it(conn):
     put(conn, "final", b"1", keep=GONE, is_final=True)
     add(conn, "parts", "x", keep=GONE)
     add(conn, "old", "x", keep=GONE)
-    assert (get(conn, "final", "parts"), call(conn, "get_value_parts", name="parts")) == ({}, [])
+    assert (get(conn, "final", "parts"), parts(conn, "parts")) == ({}, [])
     assert (put(conn, "final", b"2"), add(conn, "parts", "y", keep=timedelta(hours=1))) == (True, 1)
     call(conn, "cleanup_step")
     assert value(conn, "select array_agg(given_name order by given_name) from mdm.aa_job_value") == ["final", "parts"]
@@ -78,7 +83,7 @@ def test_bound_login_has_only_the_values_of_its_tenants(conn, producer, tenant):
     bind_to_tenant(conn, "test_mdm_producer", tenant)
     put(producer, "mine", b"1")
     assert get(producer, "mine", "theirs", "nobody's") == {"mine": (b"1", 0)}
-    assert call(producer, "get_value_parts", name="theirs") == []
+    assert parts(producer, "theirs") == []
     assert call(producer, "delete_values", names=["theirs"]) == [{"delete_values": 0}]
     assert call(producer, "drop_values", names=["theirs"], options=Jsonb({"tenant_id": str(other)})) == [
         {"drop_values": 0}
@@ -124,8 +129,6 @@ def test_ambiguous_name_is_refused_and_nothing_is_deleted(conn, producer, tenant
         for function in ("get_values", "delete_values"):
             with refused("MJ005"):
                 call(login, function, names=["one", "both"])
-        with refused("MJ005"):
-            call(login, "get_value_parts", name="both")
     with refused("MJ005"):
         put(producer, "both", b"whose?")
     with refused("MJ005"):
@@ -139,5 +142,5 @@ def test_value_of_version_0_4_is_read_and_written_by_the_same_calls(conn):
     conn.execute("insert into mdm.aa_job_value (name, value, parts) values ('old', 'head', 1)")
     conn.execute("insert into mdm.aa_job_value_part values ('old', 'x', 1, 'part')")
     assert (get(conn, "old"), add(conn, "old", "y"), put(conn, "old", b"new")) == ({"old": (b"head", 1)}, 2, True)
-    assert [row["part"] for row in call(conn, "get_value_parts", name="old")] == ["x", "y"]
+    assert parts(conn, "old") == ["x", "y"]
     assert call(conn, "delete_values", names=["old"]) == [{"delete_values": 1}]

@@ -9,7 +9,7 @@ import pytest
 
 from devkit.demo.hooks import SECRET, answer, hooks
 from factories.jobs import call, claim, make_tenant, rows, value
-from factories.outbox import ODD_TIMES, deliveries, make_endpoint, make_event, make_events, states
+from factories.outbox import ODD_TIMES, compact, deliveries, make_endpoint, make_event, make_events, states
 from handlers.context import run
 from jobrunner.kinds.outbox import http
 from jobrunner.kinds.outbox.handler import dispatcher_of, outbox_dispatch
@@ -109,7 +109,7 @@ def test_no_time_disturbs_another_endpoint(conn, consumer, other_tenant, dispatc
         dispatch()
         assert_undisturbed(conn, consumer, other_tenant, done)
         call(conn, "give_up_deliveries")
-        call(conn, "compact_outbox")
+        compact(conn)
         call(conn, "wake_outbox")
         call(conn, "job_warnings")
         assert value(conn, "select count(*) from mdm.aa_webhook_delivery where last_error is not null") == 0
@@ -195,7 +195,8 @@ def test_dead_events_of_minus_infinity_do_not_stop_retention(conn, tenant):
     old = make_event(conn, tenant)
     conn.execute("update mdm.aa_outbox_event set planned_at = now(), dispatched_at = '2020-01-01' where id = %s", [old])
     conn.execute("set statement_timeout = '60s'")  # a failure would be an endless loop
-    assert value(conn, "select mdm.compact_outbox()") == 1
+    conn.execute("call mdm.cleanup_jobs()")
+    assert value(conn, "select count(*) from mdm.aa_outbox_event where id = %s", old) == 0
 
 
 @pytest.mark.parametrize(

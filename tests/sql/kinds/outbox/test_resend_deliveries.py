@@ -7,6 +7,7 @@ from psycopg.types.json import Jsonb
 
 from factories.jobs import audit, call, claim_one, make_kind, make_tenant, refused, rows, value
 from factories.outbox import (
+    compact,
     deliveries,
     due_jobs,
     make_delivered,
@@ -118,9 +119,9 @@ def test_result_says_when_retention_may_have_deleted_events(conn, endpoint_id):
 def test_longer_retention_does_not_hide_what_the_shorter_one_deleted(conn, endpoint_id):
     make_delivered(conn, endpoint_id, 1)
     conn.execute("update mdm.aa_outbox_event set created_at = %(at)s, dispatched_at = %(at)s", {"at": ago(30)})
-    assert value(conn, "select mdm.compact_outbox()") == 1
+    assert compact(conn) == 1
     make_kind(conn, "outbox_dispatch", retention_done="7 days")
-    assert value(conn, "select mdm.compact_outbox()") == 0
+    assert compact(conn) == 0
     assert resend(conn, endpoint_id, since=ago(48))["retention_cutoff"] is not None
     assert resend(conn, endpoint_id, since=ago(23))["retention_cutoff"] is None
 
@@ -129,7 +130,7 @@ def test_requeued_event_outlasts_its_retention(conn, endpoint_id):
     kept, _ = make_delivered(conn, endpoint_id, 2)
     conn.execute("update mdm.aa_outbox_event set dispatched_at = %s", (ago(30),))
     resend(conn, endpoint_id, event_id=kept)
-    assert value(conn, "select mdm.compact_outbox()") == 1
+    assert compact(conn) == 1
     assert states(conn) == ["pending"]
 
 

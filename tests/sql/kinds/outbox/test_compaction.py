@@ -1,19 +1,14 @@
-"""compact_outbox: dispatched events go once they are older than outbox_dispatch keeps its jobs."""
+"""Dispatched events go once they are older than outbox_dispatch keeps its jobs."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 from uuid import UUID
 
 import pytest
 
-from factories.jobs import Connection, call, make_kind, refused, value
-from factories.outbox import make_endpoint
-
-
-def compact(conn: Connection, **parameters: Any) -> int:
-    return int(call(conn, "compact_outbox", **parameters)[0]["compact_outbox"])
+from factories.jobs import Connection, make_kind, value
+from factories.outbox import compact, make_endpoint
 
 
 def make_events(conn: Connection, count: int, dispatched: str | None) -> None:
@@ -28,7 +23,7 @@ def left(conn: Connection) -> int:
     return int(value(conn, "select count(*) from mdm.aa_outbox_event"))
 
 
-def test_compact_outbox_keeps_what_waits_and_what_is_young(conn: Connection) -> None:
+def test_compaction_keeps_what_waits_and_what_is_young(conn: Connection) -> None:
     make_events(conn, 2, None)
     make_events(conn, 3, "23 hours")
     make_events(conn, 4, "25 hours")
@@ -36,12 +31,12 @@ def test_compact_outbox_keeps_what_waits_and_what_is_young(conn: Connection) -> 
     assert (left(conn), compact(conn)) == (5, 0)
 
 
-def test_compact_outbox_is_bounded(conn: Connection) -> None:
+def test_compaction_is_bounded(conn: Connection) -> None:
     make_events(conn, 7, "30 hours")
-    assert [compact(conn, limit=limit) for limit in (2, 4, None)] == [2, 4, 1]
+    assert [compact(conn, limit=limit) for limit in (2, 4, 500)] == [2, 4, 1]
 
 
-def test_compact_outbox_takes_the_oldest_first(conn: Connection) -> None:
+def test_compaction_takes_the_oldest_first(conn: Connection) -> None:
     make_events(conn, 1, "30 hours")
     make_events(conn, 1, "40 hours")
     assert compact(conn, limit=1) == 1
@@ -55,18 +50,12 @@ def test_outbox_without_a_retention_keeps_events_forever(conn: Connection, reten
     assert (compact(conn), left(conn)) == (0, 2)
 
 
-def test_compact_outbox_skips_events_that_others_hold(conn: Connection, connect: Callable[..., Connection]) -> None:
+def test_compaction_skips_events_that_others_hold(conn: Connection, connect: Callable[..., Connection]) -> None:
     make_events(conn, 3, "30 hours")
     other = connect(autocommit=False)
     assert compact(other, limit=2) == 2
     assert compact(conn) == 1
     other.commit()
-
-
-@pytest.mark.parametrize("limit", [0, -1, 10001])
-def test_compact_outbox_refuses_a_limit_out_of_range(conn: Connection, limit: int) -> None:
-    with refused("MJ005", match="p_limit must be between 1 and 10000"):
-        compact(conn, limit=limit)
 
 
 def make_dead_events(conn: Connection, tenant: UUID, count: int, dispatched: str) -> None:
@@ -98,10 +87,9 @@ def test_event_that_was_passed_is_deleted_once_it_may_go(conn: Connection, tenan
     assert compact(conn) + compact(conn) == 250
 
 
-@pytest.mark.parametrize("statement", ["select mdm.compact_outbox()", "call mdm.cleanup_jobs()"])
-def test_one_run_gets_past_more_dead_events_than_a_batch_reads(conn: Connection, tenant: UUID, statement: str) -> None:
+def test_one_run_gets_past_more_dead_events_than_a_batch_reads(conn: Connection, tenant: UUID) -> None:
     make_dead_events(conn, tenant, 5200, "40 hours")
     conn.execute("update mdm.aa_outbox_event set dispatched_at = dispatched_at + id * interval '1 ms'")
     make_events(conn, 3, "30 hours")
-    conn.execute(statement.encode())
+    conn.execute("call mdm.cleanup_jobs()")
     assert left(conn) == 5200

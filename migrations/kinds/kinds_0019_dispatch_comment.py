@@ -1,0 +1,7 @@
+"""Corrects the comment of a column."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]
