@@ -48,7 +48,7 @@ sys.setprofile(count)
 threading.setprofile(count)
 """
 # An idle runner makes up to 2,000 function calls a second, and one that spins makes over 50,000. Each new connection
-# takes about 1,200, so three threads that reconnect with backoff make about 8,000.
+# takes about 1,600, so two threads that begin to reconnect with backoff make about 7,000.
 CALLS_PER_SECOND = 10_000
 
 
