@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from itertools import product
 
 import psycopg
 import pytest
@@ -66,23 +67,25 @@ def telling_calls(conn, login, calls):
         yield from differing[:1]
 
 
-@pytest.mark.parametrize("table", BINDING_TABLES)
-def test_no_function_or_view_reaches_a_neighbour_while_the_bindings_are_rewritten(pg_server, connect, table):
+def test_no_function_or_view_reaches_a_neighbour_while_the_bindings_are_rewritten(pg_server, connect):
     """Each call either gives its usual result and makes its usual changes, or fails with 40001."""
     faults, tried = {}, set()
     with database(pg_server) as dsn:
         install(dsn)
         build(dsn, EVERYBODY)
         conn, migration = connect(dsn=dsn), connect(dsn=dsn)
-        allow_rewrites(migration, table)
-        # The probe would otherwise plan its query of all tables again after each rewrite.
-        migration.execute("create or replace view all_rows as select '' as line, false as is_locked")
-        for name, [login, *_], calls in all_calls(conn):
-            for each, usual in telling_calls(conn, login, calls):
-                tried.add(name)
-                lines, _ = during_rewrite(migration, table, conn, observe, login, NOW, [each], False)
-                if steady(lines) != steady(usual) and not (len(lines) == 1 and lines[0].startswith("raised 40001")):
-                    faults[name] = [each, *sorted({*lines} ^ {*usual})[:2]]
+        allow_rewrites(migration, *BINDING_TABLES)
+        # Chosen before the first rewrite, because each discards the plans of most functions.
+        chosen = [
+            (name, login, *found)
+            for name, [login, *_], calls in all_calls(conn)
+            for found in telling_calls(conn, login, calls)
+        ]
+        for table, (name, login, each, usual) in product(BINDING_TABLES, chosen):
+            tried.add(name)
+            lines, _ = during_rewrite(migration, table, conn, observe, login, NOW, [each], False)
+            if steady(lines) != steady(usual) and not (len(lines) == 1 and lines[0].startswith("raised 40001")):
+                faults[table, name] = [each, *sorted({*lines} ^ {*usual})[:2]]
     assert faults == {}
     assert {"get_job", "search_jobs", "v_job", "job_overview", "cancel_job", "claim_job", "list_imports"} <= tried
 
