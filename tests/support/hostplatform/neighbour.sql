@@ -29,6 +29,7 @@ begin
   perform mdm.send_email(c_tenant, '{classified@example.org}', 'classified', 'classified', p_idempotency_key => 'pending',
     p_available_at => now() + interval '1 day');
   perform mdm.send_email(c_tenant, '{ada@example.org}', 'classified', 'classified');
+  insert into mdm.blocked_recipient (tenant_id, email) values (c_tenant, 'ada@example.org');
   perform mdm.set_schedule('nightly', '0 3 * * *', 'export', c_payload, c_tenant);
   perform mdm.set_app_schedule('weekly', '0 3 * * 1', c_job);
   perform mdm.send_signal('sent', '"classified"', c_tenant);
