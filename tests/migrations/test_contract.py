@@ -90,6 +90,9 @@ def test_no_function_uses_a_column_that_the_contract_leaves_out(fresh_dsn, conne
         """create or replace trigger ddm_entity_type_attribute_index_sync after update on mdm.ddm_entity_type_attribute
            for each row execute function mdm.enqueue_index_sync()"""  # without the optional column
     )
+    conn.execute(
+        "create trigger fed after update on mdm.aa_outbox_event for each row execute function mdm.report_fed_event()"
+    )  # as mdm.feed_outbox would
     columns = listed(entries(conn), "columns")
     for table, needed in columns.items():
         query = "select attname from pg_attribute where attrelid = %s::regclass and attnum > 0"

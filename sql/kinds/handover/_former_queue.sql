@@ -14,9 +14,7 @@ begin
       hint = 'Use the installer''s login, in a session that acts for no tenant.';
   end if;
   execute format('lock table %s in exclusive mode', p_table);
-  perform mdm._refuse('MJ007', h.o_problem,
-    'Give that table a policy `to mdm_owner using (true)`, and keep restrictive policies to your application''s roles.')
-  from mdm._hiding_policies(p_table, current_user, '{select, insert, update}') h;
+  perform mdm.require_visible_table(p_table, '{select, insert, update}');
 end
 $$;
 
@@ -45,8 +43,7 @@ as $$
     select o.*, k.job_kind is not null and k.job_kind <> all (mdm._derived_kinds()) as can_move,
       row_number() over same_key - 1 as key_no,
       o.status = 'pending' and lead(o.status, 1, '') over same_key = 'pending' as has_newer,
-      o.idempotency_key is not null
-        and (mdm._newest_of_key(o.tenant_id, o.job_kind, o.idempotency_key)).o_id is not null as is_taken
+      t.job_kind is not null as is_taken
     from (select null::timestamptz) absent (created_at)
     cross join lateral (
       select id::text, tenant_id::uuid, job_kind::text, replace(status::text, 'running', 'pending') as status,
@@ -57,6 +54,8 @@ as $$
           )::jsonb end as payload
       from %s) o
     left join mdm.aa_job_kind k on k.job_kind = o.job_kind
+    left join (select distinct tenant_id, job_kind, idempotency_key from mdm.aa_job where idempotency_key is not null) t
+      on (concat(t.tenant_id), t.job_kind, t.idempotency_key) = (concat(o.tenant_id), o.job_kind, o.idempotency_key)
     -- A done job matters only for its key, and only for as long as we would have kept it.
     where o.status <> 'done'
       or octet_length(o.idempotency_key) <= 255
@@ -66,49 +65,4 @@ as $$
       partition by o.tenant_id, o.job_kind, o.idempotency_key order by o.status = 'pending', o.created_at, o.id)
     order by o.created_at, o.id
   $query$, p_payload, p_table);
-$$;
-
--- Inserts a job of that table into ours, and returns its new ID. Errors: MJ005 the job is invalid.
--- A job that has ended need only fit the table. It gets the audit row of its end, which the invariants demand.
-create or replace function mdm._insert_former_job(p_job mdm.aa_job, p_old_id text)
-returns bigint
-language plpgsql
-as $$
-declare
-  c_waits constant boolean := p_job.status = 'pending';
-  c_payload constant jsonb := coalesce(
-    case p_job.job_kind when 'email_send' then jsonb_strip_nulls(p_job.payload) else p_job.payload end, 'null');
-  c_kind constant mdm.aa_job_kind := (select k from mdm.aa_job_kind k where k.job_kind = p_job.job_kind);
-  c_problem constant text := mdm._job_problem(true, c_waits and c_kind.tenant_required, true,
-    not c_waits or p_job.tenant_id is null or exists (select from mdm.aa_tenant t where t.id = p_job.tenant_id),
-    c_payload, p_job.tenant_id, p_job.idempotency_key, null, null, case when c_waits then p_job.available_at end,
-    null, null);
-  v_job_id bigint;
-begin
-  if c_problem is not null then
-    perform mdm._raise_invalid_job(c_problem, '', p_job.job_kind, c_payload, p_job.tenant_id, p_job.idempotency_key,
-      null, null, p_job.available_at, null);
-  elsif c_waits and p_job.job_kind = 'email_send' then
-    perform mdm._check_email(c_payload);
-  end if;
-
-  insert into mdm.aa_job (
-    tenant_id, job_kind, status, priority, available_at, payload, attempts, max_attempts, idempotency_key, key_no,
-    last_error, created_at, completed_at, turn_of)
-  values (p_job.tenant_id, p_job.job_kind, p_job.status, coalesce(p_job.priority, c_kind.priority),
-    coalesce(p_job.available_at, p_job.created_at), c_payload, greatest(p_job.attempts, 0),
-    -- A waiting job must have an attempt left.
-    greatest(coalesce(p_job.max_attempts, c_kind.max_attempts), p_job.attempts + c_waits::int, 1),
-    p_job.idempotency_key, case when p_job.idempotency_key is null then 0 else p_job.key_no end,
-    mdm.cut_bytes(p_job.last_error, mdm._max_error_bytes()), p_job.created_at,
-    case when not c_waits then coalesce(p_job.completed_at, p_job.created_at) end,
-    mdm._turn_of(mdm._is_fair(c_kind), p_job.tenant_id))
-  returning id into v_job_id;
-  perform mdm.write_audit(
-    case p_job.status when 'pending' then 'job_enqueued' when 'failed' then 'job_stop' else 'job_' || p_job.status
-      end::mdm.audit_action,
-    null, p_job.tenant_id, 'job', v_job_id::text,
-    jsonb_build_object('job_kind', p_job.job_kind, 'adopted_from', p_old_id));
-  return v_job_id;
-end
 $$;

@@ -9,7 +9,7 @@ declare
   c_table constant regclass := mdm._fed_outbox();
 begin
   if c_table is not null then
-    perform mdm._lock_and_check_policies(c_table, '{select, update}');
+    perform mdm.require_visible_table(c_table, '{select, update}');
     execute format('update %s set status = %L where id = ($1).platform_event_id', c_table,
       case when exists (select from mdm.aa_webhook_delivery d where d.event_id = new.id and d.status = 'dlq')
         then 'failed' else 'dispatched' end)
