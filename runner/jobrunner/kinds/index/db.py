@@ -54,6 +54,12 @@ def blocking_pids(conn: Connection, pid: int) -> list[int]:
     return sorted(set(pids))
 
 
+def backend_pid(conn: Connection) -> int:
+    """Return the pid of the backend that answers. A pooler reports another one when a client connects."""
+    [pid] = conn.cursor(row_factory=scalar_row).execute("select pg_backend_pid()")
+    return int(pid)
+
+
 def limit_session(conn: Connection, *, lock_timeout_seconds: float, statement_timeout_seconds: float) -> int:
     """Set what the DDL depends on, whatever the role or the database says. Returns the backend's pid."""
     [pid] = conn.cursor(row_factory=scalar_row).execute(
@@ -63,6 +69,11 @@ def limit_session(conn: Connection, *, lock_timeout_seconds: float, statement_ti
         (_milliseconds(lock_timeout_seconds), _milliseconds(statement_timeout_seconds)),
     )
     return int(pid)
+
+
+def reset_session(conn: Connection) -> None:
+    """Undo `limit_session`. Poolers keep standard_conforming_strings for each client."""
+    conn.execute("reset lock_timeout; reset statement_timeout; reset default_transaction_isolation")
 
 
 def lock_index_builds(conn: Connection) -> bool:
