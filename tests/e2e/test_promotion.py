@@ -166,8 +166,8 @@ def test_guide_promotes_the_standby_that_has_every_acknowledged_job(nodes, conne
 
 
 def test_doctor_fails_only_for_two_writable_servers_of_one_cluster(nodes, tmp_path):
-    def check(*hosts):
-        dsn = f"host={','.join(map(str, hosts))} dbname=mdm user=test_mdm_monitor target_session_attrs=read-write"
+    def check(*hosts, options="target_session_attrs=read-write"):
+        dsn = f"host={','.join(map(str, hosts))} dbname=mdm user=test_mdm_monitor {options}"
         code, out, _ = run(dsn, "doctor", "--json")
         [finding] = [each for each in json.loads(out) if each["check"] == "primary"]
         assert code == (finding["state"] == "fail"), out
@@ -192,6 +192,12 @@ def test_doctor_fails_only_for_two_writable_servers_of_one_cluster(nodes, tmp_pa
         finding = check(*order)
         assert finding["state"] == "fail"
         assert finding["remedy"].startswith(f"stop the former primary {db1}:5432: ")
+    read_only_login = "target_session_attrs=primary options='-c default_transaction_read_only=on'"
+    assert check(*hosts, options=read_only_login)["state"] == "fail"
+    configure(nodes[0], "default_transaction_read_only", "on")
+    eventually(lambda: ask(nodes[0], "show transaction_read_only") == "on")
+    assert check(*hosts)["state"] == "ok"
+    configure(nodes[0], "default_transaction_read_only", "off")
 
     promote(nodes[2])
     assert check(db2, db3)["remedy"].startswith("decide which is the primary")

@@ -11,6 +11,11 @@ from jobrunner.db.connect import Target, connect
 from jobrunner.db.dsn_function import Dsn, current_dsn
 from jobrunner.util.libpq_settings import with_address
 
+# A monitoring login is often read-only itself, which says nothing about the server.
+READ_ONLY: Final = """
+    select pg_catalog.pg_is_in_recovery() or (s.setting = 'on' and s.source not in ('user', 'database user', 'client'))
+    from pg_catalog.pg_settings s
+    where s.name = 'default_transaction_read_only'"""
 # pg_control_checkpoint() has a timeline too, but it lags behind a promotion.
 IDENTITY: Final = """
     select c.system_identifier, left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8),
@@ -41,7 +46,7 @@ def hosts_of(dsn: Dsn) -> dict[str, str]:
 def ask_primary(host: str, dsn: str) -> Primary | None:
     """Return the server's identity, or None if it is read-only. Raises psycopg.Error if it is down or does not tell."""
     with closing(connect(Target(dsn, pooler=True), "doctor")) as conn:
-        if conn.execute("show transaction_read_only").fetchone() == ("on",):
+        if conn.execute(READ_ONLY).fetchone() == (True,):
             return None
         [(cluster, timeline, started_at)] = conn.execute(IDENTITY).fetchall()
     return Primary(host, cluster, int(timeline, 16), started_at)
