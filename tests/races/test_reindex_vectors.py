@@ -79,7 +79,8 @@ def test_reindex_waits_for_a_chunk_that_replaces_a_vector_which_looks_correct(co
     assert words(conn, entity) == {"old"}
 
 
-def test_reindex_stops_behind_a_slow_chunk_of_another_and_holds_no_row_meanwhile(conn, other, session):
+@pytest.fixture
+def two_reindexes(conn):
     thing = make_type(conn, searchable=["name"])
     jobs = []
     for name in ("slow", "quick"):
@@ -88,7 +89,14 @@ def test_reindex_stops_behind_a_slow_chunk_of_another_and_holds_no_row_meanwhile
         enqueue(conn, tenant_id=tenant)
         jobs.append(claim_one(conn))
     make_stale(conn)
-    slow, quick = jobs
+    return jobs
+
+
+@pytest.mark.parametrize("earlier_chunks", [0, 4])
+def test_reindex_stops_behind_a_slow_chunk_and_holds_no_entity(conn, other, session, two_reindexes, earlier_chunks):
+    slow, quick = two_reindexes
+    for _ in range(earlier_chunks):
+        chunk(conn, slow, 1)
     worker = session()
     pid = worker.info.backend_pid
 
@@ -99,3 +107,10 @@ def test_reindex_stops_behind_a_slow_chunk_of_another_and_holds_no_row_meanwhile
     assert not value(conn, f"select exists ({writes} and pid = %s)", pid)
     other.commit()
     assert result(running) == [1, 1, 1, 1]
+
+
+@pytest.mark.slow
+def test_reindex_goes_on_beside_a_stalled_one(conn, other, two_reindexes):
+    stalled, quick = two_reindexes
+    chunk(other, stalled, 1)
+    assert [chunk(conn, quick, 1)["rows_changed"] for _ in range(4)] == [1, 1, 1, 1]

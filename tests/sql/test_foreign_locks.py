@@ -9,7 +9,7 @@ import pytest
 from factories.entities import make_type
 from factories.jobs import Connection, call, claim, claim_one, enqueue, ids, make_tenant, value
 
-CLAIMS, INDEX_BUILDS, REINDEXES, REINDEX_TURNS = 1835298147, 1835298153, 1835298162, 1835298164
+CLAIMS, INDEX_BUILDS, REINDEXES = 1835298147, 1835298153, 1835298162
 
 
 @pytest.fixture
@@ -48,16 +48,6 @@ def test_reindex_goes_on(conn: Connection, connect: Callable[..., Connection], s
     worker.execute("set statement_timeout = '60s'")
     claimed = claim_one(worker, "reindex")
     [chunk] = call(worker, "reindex_chunk", job_id=claimed["id"], lease_no=claimed["lease_no"])
-    assert chunk["is_last"]
-
-
-@pytest.mark.slow
-def test_reindex_goes_on_without_its_turn(conn: Connection, stranger: Connection) -> None:
-    stranger.execute("select pg_advisory_lock(%s, turn) from generate_series(0, 3) turn", (REINDEX_TURNS,))
-    make_type(conn, "thing", searchable=["name"])
-    enqueue(conn, "reindex")
-    claimed = claim_one(conn, "reindex")
-    [chunk] = call(conn, "reindex_chunk", job_id=claimed["id"], lease_no=claimed["lease_no"])
     assert chunk["is_last"]
 
 
