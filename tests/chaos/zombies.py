@@ -80,6 +80,12 @@ def _held_row(world: World, conn: Connection) -> None:
     proxy.arm(gate)
     runner = world.runner([kind], "--concurrency", "1", dsn=proxy.dsn())
     eventually((world.marks / f"at-{kind}-after").exists)
+    # The job is then stale as soon as its kind has the short stale_ttl again. Later, the finish has locked its row.
+    conn.execute(
+        "update mdm.aa_job set claimed_at = claimed_at - %(age)s, heartbeat_at = heartbeat_at - %(age)s"
+        " where job_kind = %(kind)s and status = 'running'",
+        {"age": stale_ttl, "kind": kind},
+    )
     hold.unlink()
     eventually(gate.reached.is_set)
     runner.signal(signal.SIGSTOP)
