@@ -4,7 +4,7 @@ import pytest
 
 from factories.entities import add_entities, chunk, make_stale, make_type, set_searchable, stale, words
 from factories.jobs import claim_one, enqueue, make_tenant, value
-from sessions import background, result, wait_until_blocked
+from sessions import background, is_blocked, result, wait_until_blocked
 
 CLOSE_GATE = "select pg_advisory_xact_lock(1)"
 GATED_VECTOR = f"""
@@ -85,18 +85,17 @@ def two_reindexes(conn):
     jobs = []
     for name in ("slow", "quick"):
         tenant = make_tenant(conn, name)
-        add_entities(conn, tenant, thing, [ENTITY] * 5)
+        add_entities(conn, tenant, thing, [ENTITY] * 9)
         enqueue(conn, tenant_id=tenant)
         jobs.append(claim_one(conn))
     make_stale(conn)
+    for _ in range(4):  # the first chunks of an installation create the turns
+        chunk(conn, jobs[0], 1)
     return jobs
 
 
-@pytest.mark.parametrize("earlier_chunks", [0, 4])
-def test_reindex_stops_behind_a_slow_chunk_and_holds_no_entity(conn, other, session, two_reindexes, earlier_chunks):
+def test_reindex_stops_behind_a_slow_chunk_and_holds_no_entity(conn, other, session, two_reindexes):
     slow, quick = two_reindexes
-    for _ in range(earlier_chunks):
-        chunk(conn, slow, 1)
     worker = session()
     pid = worker.info.backend_pid
 
@@ -110,7 +109,14 @@ def test_reindex_stops_behind_a_slow_chunk_and_holds_no_entity(conn, other, sess
 
 
 @pytest.mark.slow
-def test_reindex_goes_on_beside_a_stalled_one(conn, other, two_reindexes):
+def test_reindex_waits_only_once_for_a_stalled_one(conn, other, session, two_reindexes):
     stalled, quick = two_reindexes
     chunk(other, stalled, 1)
     assert [chunk(conn, quick, 1)["rows_changed"] for _ in range(4)] == [1, 1, 1, 1]
+
+    worker = session()
+    pid = worker.info.backend_pid
+    running = background(lambda: [chunk(worker, quick, 1)["rows_changed"] for _ in range(4)])
+    while not running.done():
+        assert not is_blocked(conn, pid)
+    assert result(running) == [1, 1, 1, 1]
