@@ -18,23 +18,6 @@ begin
 end
 $$;
 
--- Returns NULL as the actor of an audit row, or raises MJ007 if the audit log would refuse that.
-create or replace function mdm._no_actor()
-returns uuid
-language plpgsql
-stable
-parallel safe
-as $$
-declare
-  v_missing record;
-begin
-  for v_missing in select m.o_problem, m.o_remedy from mdm._missing_principal() m loop
-    raise exception using errcode = 'MJ007', message = v_missing.o_problem, hint = v_missing.o_remedy;
-  end loop;
-  return null;
-end
-$$;
-
 -- Returns p_actor_id, or raises MJ007 if the audit log may refuse a new row, for its policies or a missing actor.
 -- PostgreSQL itself refuses a row that no policy admits, but does not say which policy to add. Each insert into the
 -- audit log passes its actor through this inlined function, so that only a call that writes a row is checked. An insert
@@ -47,7 +30,7 @@ parallel safe
 as $$
   select case
     when not mdm._may_hide_rows('mdm.aa_audit_log') or mdm.require_visible_rows(p_insert => '{aa_audit_log}')
-      then coalesce(p_actor_id, mdm._no_actor())
+      then coalesce(p_actor_id, mdm.require_optional_actor())
   end;
 $$;
 
