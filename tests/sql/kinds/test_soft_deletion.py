@@ -138,6 +138,32 @@ def test_deleting_and_restoring_enqueue_the_index_jobs_and_other_edits_do_not(pl
         assert platform.execute(wanted, {"id": thing}).fetchone() == indexes, change
 
 
+def test_triggers_work_behind_views_that_hide_a_placeholder(platform):
+    for table in "ddm_entity_type", "ddm_entity_type_attribute":
+        platform.execute(f"""
+            alter table mdm.{table} alter deleted_at set default 'infinity';
+            alter table mdm.{table} rename to own_{table}""")
+        columns = value(
+            platform,
+            """select string_agg(attname, ', ') from pg_attribute
+               where attrelid = %s::regclass and attnum > 0 and not attisdropped and attname <> 'deleted_at'""",
+            f"mdm.own_{table}",
+        )
+        platform.execute(f"""
+            create view mdm.{table} as select {columns} from mdm.own_{table} where deleted_at = 'infinity';
+            grant select on mdm.{table} to mdm_owner""")
+    make_type(platform, other=["name"])
+    enqueued = "with jobs as (delete from mdm.aa_job returning job_kind) select array(table jobs order by 1)"
+    for change, kinds in [
+        ("ddm_entity_type set is_external_source_target = true", ["gin_backfill"]),
+        ("ddm_entity_type_attribute set searchable = true", ["index_sync", "reindex"]),
+        ("own_ddm_entity_type_attribute set deleted_at = now()", ["index_sync", "reindex"]),
+        ("own_ddm_entity_type set deleted_at = now()", ["gin_backfill"]),
+    ]:
+        platform.execute(f"update mdm.{change}")
+        assert value(platform, enqueued) == kinds, change
+
+
 def test_deleted_attribute_does_not_share_the_status_of_its_successor(platform):
     thing = make_type(platform, searchable=["name"])
     platform.execute("update mdm.ddm_entity_type_attribute set index_status = 'active', deleted_at = now()")
