@@ -66,6 +66,13 @@ def test_type_of_a_system_tenant_is_found_once_the_tenant_uses_it(platform, tena
         found(platform, tenant)
 
 
+def test_reindex_finds_a_system_tenants_type_where_entities_have_no_key(platform, tenant, other):
+    add_entities(platform, tenant, own_type(platform, other), [{}])
+    platform.execute("alter table mdm.ddm_entity rename entity_key to code")
+    call(platform, "request_reindex", tenant_id=tenant, entity_type="city")
+    assert chunk(platform, claim_one(platform, "reindex"))["rows_rebuilt"] == 1
+
+
 def test_bound_login_finds_no_type_of_another_tenant(platform, tenant, other):
     theirs = own_type(platform, other)
     add_entities(platform, tenant, theirs, [{}])
