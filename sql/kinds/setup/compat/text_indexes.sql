@@ -5,7 +5,7 @@ declare
   v_attribute record;
 begin
   begin
-    perform mdm.require_visible_rows('{ddm_entity_type_attribute}');
+    perform mdm.require_visible_rows('{ddm_entity_type, ddm_entity_type_attribute}');
   exception
     -- The preflight has warned of this policy. It may also make the query fail, and that must not stop an upgrade.
     when sqlstate 'MJ007' then return;

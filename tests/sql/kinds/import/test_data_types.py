@@ -138,3 +138,10 @@ def test_upgrade_says_how_to_replace_an_index_that_sorts_numbers_as_text(connect
     [hint] = hints
     conn.execute(hint.partition("run: ")[2])
     assert value(conn, "select payload from mdm.aa_job") == {"entity_type_id": str(thing), "attribute_key": "size"}
+
+    conn.execute("""
+        alter table mdm.ddm_entity_type enable row level security;
+        create policy own on mdm.ddm_entity_type using (current_setting('app.never_set') = type_key);
+        set role mdm_owner""")
+    conn.execute((ROOT / "sql" / "kinds" / "setup" / "compat" / "text_indexes.sql").read_text())
+    assert hints == [hint], "a policy on the types must not stop an upgrade"
