@@ -56,10 +56,10 @@ begin
   end if;
 
   if p_crashed then
+    perform mdm._save_events(v_locked, 'recovered', array_fill(p_worker_id, array[cardinality(v_locked)]));
     return query
       select r.o_job_id, (select j.job_kind from mdm.aa_job j where j.id = r.o_job_id), r.o_outcome
       from mdm._recover_locked(v_locked, '{}') r;
-    perform mdm._save_events(v_locked, 'recovered', array_fill(p_worker_id, array[cardinality(v_locked)]));
   else
     perform mdm._release_locked(v_locked, array_fill(null::interval, array[cardinality(v_locked)]), null, false);
     return query

@@ -98,6 +98,9 @@ def test_recovery_announces_a_reaction_and_names_its_operator(admin, guarded, co
     assert WILL_REFUND in admin.text("/act/recover?runner=web/1/a")
     assert WILL_REFUND in run(guarded.dsn(), "recover", "web/1/a")[2]
     assert "Enqueued by on_death: refund" in confirm(admin, "/act/recover?runner=web/1/a")
+    page = admin.text(f"/jobs/{order_id}")
+    assert re.search("Recovered from web/1 .* Moved to the dead letter queue .* Enqueued by on_death", page)
+    assert page.count("no sign of life") == 1
     confirm(admin, "/act/recover?runner=web/2/b")
     claim_one(conn)
     assert f"Recovered from web/2 by {ADMIN}" in admin.text(f"/jobs/{other_id}")
