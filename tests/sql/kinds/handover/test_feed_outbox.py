@@ -25,6 +25,8 @@ def own_outbox(conn, tenant):
     """The call changes our outbox, which other tests share."""
     with conn.transaction(force_rollback=True):
         conn.execute(OWN_OUTBOX)
+        # The profiler of --sql-coverage parses dynamic SQL without a trigger's transition tables, and would fail.
+        conn.execute("alter function mdm.copy_fed_events() set plpgsql_check.profiler = off")
         make_endpoint(conn, tenant)
         yield
 
