@@ -3,6 +3,8 @@
 create or replace function mdm.insert_adopted_job(p_job jsonb)
 returns bigint
 language plpgsql
+-- Otherwise the checks are planned anew for each job.
+set plan_cache_mode = force_generic_plan
 as $$
 declare
   c_job constant mdm.aa_job := jsonb_populate_record(null::mdm.aa_job, p_job - 'id');
