@@ -87,6 +87,17 @@ def test_first_installation_creates_the_triggers_and_an_upgrade_does_not(pg_serv
     assert schema.check(fresh_dsn).current
 
 
+def test_plain_sql_names_the_call_for_waiting_work_that_it_cannot_audit_yet(platform):
+    platform.execute("alter type mdm.audit_action rename value 'job_enqueued' to 'other'")
+    platform.execute(UPLOAD.format("ddm_attachment"))
+    notices = []
+    platform.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    platform.execute(schema.plain_sql().encode())
+    [statement] = re.findall(r'after the commit, run "(.*?)"', str(notices))
+    platform.execute(statement)
+    assert kinds(platform) == ["virus_scan"]
+
+
 def test_triggers_come_with_the_kinds_and_go_with_an_uninstall(platform, fresh_dsn):
     schema.migrate(fresh_dsn, engine_only=True)
     platform.execute(schema.plain_sql().encode())
