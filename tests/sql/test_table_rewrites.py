@@ -6,7 +6,7 @@ from factories.jobs import value
 
 TABLES = """select array_agg(c.oid::regclass::text) from pg_class c
             where c.relnamespace = 'mdm'::regnamespace and c.relkind = 'r'
-              and c.relowner::regrole::text in ('mdm_platform', 'mdm_entity_owner')"""
+              and c.relowner in ('mdm_platform'::regrole, 'mdm_entity_owner'::regrole)"""
 
 
 @pytest.mark.quick
