@@ -139,7 +139,7 @@ def trouble(visit: Visit, status: int, text: str, login: Login | None = None) ->
     """Show an error page, which leads back. With a login, it has the navigation, and keeps a search for jobs."""
     values: dict[str, Any] = {"back": came_from(visit), "is_preview": visit.is_action and not visit.is_post}
     if login is not None and visit.path == "/jobs" and status in (400, 504):
-        with suppress(psycopg.Error):
+        with suppress(psycopg.Error, JobrunnerError):  # the same error may keep us from reading the form's choices
             values |= search.form_values(login, visit.fields)
     return _render(visit, login, "trouble.html", status, text=text, number=status, **values)
 
