@@ -82,8 +82,10 @@ def test_search_says_that_it_has_not_reached_all_waiting_mail(conn, monitor, acm
     conn.execute("select mdm.enqueue_job('email_send', '{}', %s) from generate_series(1, 1100)", [acme])
     last = queue(conn, acme, ADA)
     monkeypatch.setattr(mails, "QUEUE_SECONDS", 0)
+    monkeypatch.setattr(search, "FIRST_SECONDS", 0)
     assert "none is waiting" not in monitor.text(f"/jobs?q={BOB}")
-    assert listed(monitor, href(monitor, f"/jobs?q={ADA.lower()}", "Search the waiting mail")) == [last]
+    waiting = href(monitor, f"/jobs?q={ADA.lower()}", "Search the waiting mail")
+    assert listed(monitor, href(monitor, waiting, "Keep searching")) == [last]
 
 
 def test_mail_that_will_be_retried_differs_from_a_refused_one(conn, monitor, acme):
