@@ -1,10 +1,10 @@
 -- Returns a long job that has saved its progress to the queue, so that its worker can take another job. This is called
 -- "giving way", and its rules are in _giving_way.sql.
-create or replace function mdm.yield_job(p_job_id bigint, p_lease_no bigint)
+
+-- Returns a running job to the queue as one that gives way. Without a delay (NULL), it is due at once.
+create or replace function mdm._yield_job(p_job_id bigint, p_lease_no bigint, p_delay interval)
 returns void
 language plpgsql
-security definer
-set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
 set enable_hashjoin = off
 set enable_mergejoin = off
@@ -17,7 +17,6 @@ declare
   v_moving_ids bigint[];
   v_due_at timestamptz;
 begin
-  perform mdm.require_isolation();
   v_job := mdm._lock_leased(p_job_id, p_lease_no);
   delete from mdm.aa_job_refusal r where r.job_id = p_job_id;  -- this run was not throttled, so that count restarts
   insert into mdm.aa_job_step (job_id, name, value)
@@ -45,14 +44,27 @@ begin
   update mdm.aa_job j
   set (available_at, due_at, releases, run_alone) = (v_due_at, null, 0, false)
   where j.id = p_job_id;
-  perform mdm._release_locked(array[p_job_id], array[null::interval], mdm._yield_reason(), false);
+  perform mdm._release_locked(array[p_job_id], array[p_delay], mdm._yield_reason(), false);
   -- If its tenant may run only one job at a time, the job joins the queue of that limit, like a job that was parked and
   -- has been woken. Otherwise, while one claim had locked this job but not yet started it, another claim could give the
   -- tenant's slot to the next job.
   update mdm.aa_job j
   set (due_at, limited_by) = (j.available_at, mdm._tenant_limit(j.tenant_id, j.job_kind))
   where j.id = p_job_id
+    and p_delay is null
     and exists (select from mdm._limits_of_one(j) l where l.scope = 'tenant');
+end
+$$;
+
+create or replace function mdm.yield_job(p_job_id bigint, p_lease_no bigint)
+returns void
+language plpgsql
+security definer
+set search_path = pg_catalog, pg_temp
+as $$
+begin
+  perform mdm.require_isolation();
+  perform mdm._yield_job(p_job_id, p_lease_no, null);
 end
 $$;
 

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterable, Mapping
 from itertools import chain
 
+from jobrunner.context import Grant
 from jobrunner.db.queries.process import RateLimit
 from jobrunner.worker.local_rates import Cap, LocalRates, TokenRequest
 
@@ -28,6 +29,12 @@ class SupervisorBuckets:
         with self._lock:
             delays = [self._buckets.take(f"{database}/{tenant}", kind, priority) for tenant, kind, priority in jobs]
             return delays, self._buckets.awaited
+
+    def take_up_to(self, database: str | None, tenant_id: str | None, job_kind: str, count: int) -> Grant:
+        return self._buckets.take_up_to(f"{database}/{tenant_id}", job_kind, count)
+
+    def put_back(self, database: str | None, tenant_id: str | None, job_kind: str, count: int) -> None:
+        self._buckets.put_back(f"{database}/{tenant_id}", job_kind, count)
 
     def refund(self, database: str | None, tenant_id: str | None, job_kind: str, taken_at: float) -> None:
         self._buckets.refund(f"{database}/{tenant_id}", job_kind, taken_at)

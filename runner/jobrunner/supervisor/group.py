@@ -16,7 +16,17 @@ from jobrunner.metrics.meter import Meter, PrometheusMeter
 from jobrunner.supervisor.buckets import SupervisorBuckets
 from jobrunner.supervisor.config import Config, Database
 from jobrunner.supervisor.crashing_kinds import CrashingKinds
-from jobrunner.supervisor.messages import MayFinish, Message, RefundToken, Report, Started, TakeTokens, TenantRates
+from jobrunner.supervisor.messages import (
+    MayFinish,
+    Message,
+    PutBack,
+    RefundToken,
+    Report,
+    Started,
+    TakeTokens,
+    TakeUpTo,
+    TenantRates,
+)
 from jobrunner.supervisor.shutdown import Shutdown
 from jobrunner.supervisor.slot import Slot
 
@@ -89,6 +99,10 @@ class Group:
                 return self._limits.take(self.database.name, message.jobs)
             case RefundToken():
                 self._limits.refund(self.database.name, message.tenant_id, message.job_kind, message.taken_at)
+            case TakeUpTo():
+                return self._limits.take_up_to(self.database.name, message.tenant_id, message.job_kind, message.count)
+            case PutBack():
+                self._limits.put_back(self.database.name, message.tenant_id, message.job_kind, message.count)
             case MayFinish():  # a running job may still enqueue work for all of them
                 return all(slot.idle for slot in self.slots)
         return None

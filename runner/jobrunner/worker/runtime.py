@@ -11,6 +11,7 @@ from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.db.shared import SharedSessions
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Leases
+from jobrunner.worker.local_rates import LocalRates
 from jobrunner.worker.login_check import LoginCheck
 from jobrunner.worker.loop.event_loop import EventLoop
 from jobrunner.worker.reporter import Reporter
@@ -29,6 +30,7 @@ class Runtime:
     shared_sessions: SharedSessions
     commit_backoff: Backoff  # delays jobs whose commit met a transient error
     login_check: LoginCheck
+    rates: LocalRates
     retire_damaged: Callable[[], None]  # no further job starts in this process
     stopping: threading.Event = field(default_factory=threading.Event)  # the shutdown has begun
     stopped: threading.Event = field(default_factory=threading.Event)  # and the grace period is over

@@ -12,6 +12,7 @@ import psycopg
 from psycopg.rows import dict_row, tuple_row
 
 from factories.jobs import Connection, Row, call
+from jobrunner.context import LocalTokens
 from jobrunner.db.call import lease_lost
 from jobrunner.errors import LEASE_LOST, Cancelled, LeaseLost
 from jobrunner.job import Handler, Job
@@ -34,6 +35,7 @@ class LentContext:
     """Lends one connection; `before_commit` is called with the number of each chunk, to crash there."""
 
     has_backlog = True  # so that mail keeps its sessions
+    local_tokens = LocalTokens()
 
     def __init__(self, conn: Connection, row: Row, before_commit: Callable[[int], None] = lambda number: None) -> None:
         self._conn = conn
@@ -76,6 +78,9 @@ class LentContext:
 
     def give_way(self) -> None:
         """No other job is waiting."""
+
+    def take_token(self) -> None:
+        """No rate applies."""
 
     def raise_if_cancelled(self) -> None:
         if self.cancelled:
