@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import psycopg
-from psycopg.rows import args_row
+from psycopg.rows import args_row, scalar_row
+from psycopg.types.json import Jsonb
 
 from jobrunner.job import Job
+
+BOOKMARK: Final = "next recipient"  # the name of a step
 
 
 class EmailMark(NamedTuple):
@@ -37,3 +40,18 @@ def record_email(conn: psycopg.Connection[Any], job: Job, recipient: str, outcom
 def record_email_sent(conn: psycopg.Connection[Any], job: Job, recipient: str, reply: str) -> None:
     """Record that the provider accepted a mail, with its reply."""
     conn.execute("select mdm.record_email_sent(%s, %s, %s, %s)", (job.id, job.lease_no, recipient, reply))
+
+
+def save_bookmark(conn: psycopg.Connection[Any], job: Job, bookmark: dict[str, Any]) -> None:
+    """Store where the job's next run goes on."""
+    conn.execute("select mdm.save_step(%s, %s, %s, %s)", (job.id, job.lease_no, BOOKMARK, Jsonb(bookmark)))
+
+
+def take_bookmark(conn: psycopg.Connection[Any], job: Job) -> dict[str, Any] | None:
+    """Return the job's bookmark, if it has one, and delete it."""
+    lease = (job.id, job.lease_no)
+    [found] = conn.cursor(row_factory=scalar_row).execute("select mdm.get_step(%s, %s, %s)", (*lease, BOOKMARK))
+    if found is None:
+        return None
+    conn.execute("select mdm.forget_steps(%s, %s, %s)", (*lease, [BOOKMARK]))
+    return dict(found)

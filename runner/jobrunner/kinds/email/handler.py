@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections import deque
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from datetime import UTC, datetime
 from email.utils import format_datetime
 from typing import Final
 
-from jobrunner.errors import PermanentError, RateLimited, Snooze
+from jobrunner.errors import RateLimited, Snooze
 from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.email.db import EmailMark, mark_email, record_email, record_email_sent
 from jobrunner.kinds.email.headers import header
@@ -25,35 +24,14 @@ from jobrunner.kinds.email.mail import (
 from jobrunner.kinds.email.message import compose
 from jobrunner.kinds.email.sessions import Loan, session_pool
 from jobrunner.kinds.email.settings import HOST, HOST_VALUE, SmtpSettings, check_smtp
+from jobrunner.kinds.email.tally import Tally
 from jobrunner.kinds.environ import read_settings
 from jobrunner.payload.batch_counts import without_batch_counts
 
 PROVIDER: Final = "smtp"
-# How often a job on its last attempt checks whether the provider works again.
-OUTAGE_SNOOZE_SECONDS: Final = 3600.0
 # How long all mail waits after a session could not be opened. A server may be back in a moment, but a password is not.
 CONNECT_COOL_DOWN_SECONDS: Final = 10.0
 LOGIN_COOL_DOWN_SECONDS: Final = 60.0
-
-
-@dataclass(slots=True)
-class Tally:
-    """The outcomes of one run."""
-
-    answered: int = 0  # mails that the provider accepted or refused
-    provider_failed: bool = False
-    again: list[str] = field(default_factory=list)
-    given_up: list[str] = field(default_factory=list)
-
-    def end(self, job: Job) -> None:
-        """Raise if a recipient got no mail. A failure of the provider never uses up the last attempt."""
-        problems = "; ".join(self.again + self.given_up)
-        if self.provider_failed and job.attempts >= job.max_attempts:
-            raise Snooze(OUTAGE_SNOOZE_SECONDS, problems)
-        if self.again:
-            raise MailUnavailable(problems)
-        if self.given_up:
-            raise PermanentError(problems)
 
 
 @needs(HOST, HOST_VALUE, check_smtp)
@@ -67,28 +45,42 @@ def email_send(job: Job, ctx: Context) -> None:
     settings = read_settings(SmtpSettings.from_environ)
     advice = "send the mail from a callback of your own that has the parameter `batch: dict`"
     payload = without_batch_counts(job.payload, to_run_anyway=advice)
-    mails = deque(compose(payload, settings.sender, settings.allowed_senders))
+    mails = compose(payload, settings.sender, settings.allowed_senders)
+    tally = Tally(mails, may_have_bookmark=len(mails) > 1 and job.releases > 0)
+    try:
+        _send_all(job, ctx, settings, tally)
+    except Snooze:
+        tally.suspend(job, ctx)
+        raise
+    tally.end(job)
+
+
+def _send_all(job: Job, ctx: Context, settings: SmtpSettings, tally: Tally) -> None:
+    """Serve the recipients, in as many sessions as it takes. Raises Snooze if the job has to wait."""
     pool = session_pool(settings.host, settings.port)
     keep_rule = KeepRule(ctx)
     may_reuse = True
-    tally = Tally()
-    while mails:
+    while tally.mails_left:
         answered_before = tally.answered
+        expected_mails = 1 if tally.may_have_bookmark else tally.mails_left  # it may have only one token
         try:
             with (
                 pool.slot(job.releases, ctx.logger.warning),
-                pool.session(settings, len(mails), may_reuse=may_reuse, may_keep=keep_rule.may_keep) as loan,
+                pool.session(settings, expected_mails, may_reuse=may_reuse, may_keep=keep_rule.may_keep) as loan,
             ):
                 if not tally.answered:
                     ctx.give_way()  # the first call only tells the runner that the preparation is over
-                while mails and loan.session.mails_left > 0:
-                    # After a refusal, the next run would repeat that mail without a delay.
-                    if tally.answered and not (tally.again or tally.given_up):
+                tally.resume(job, ctx)
+                while tally.mails_left and loan.session.mails_left > 0:
+                    if tally.answered:
                         ctx.give_way()
-                    mark = _mark(job, ctx, mails[0], settings.sender.domain)
+                    mail = tally.mails[tally.position]
+                    needs_token = not tally.is_paid and loan.session.fits(mail)
+                    mark = _mark(job, ctx, mail, settings.sender.domain, needs_token=needs_token)
+                    tally.is_paid = True
                     keep_rule.is_only_runner = mark.is_only_runner
-                    _one(job, ctx, loan, mails[0], mark, tally, is_last=len(mails) == 1)
-                    mails.popleft()
+                    _one(job, ctx, loan, mail, mark, tally, is_last=tally.mails_left == 1)
+                    tally.advance()
         except StaleSession:
             may_reuse = False
         except NoSession as error:
@@ -100,7 +92,6 @@ def email_send(job: Job, ctx: Context) -> None:
                 tally.again.append(str(error))
                 tally.provider_failed = True
                 break
-    tally.end(job)
 
 
 def _one(job: Job, ctx: Context, loan: Loan, mail: Mail, mark: EmailMark, tally: Tally, *, is_last: bool) -> None:
@@ -132,10 +123,10 @@ def _one(job: Job, ctx: Context, loan: Loan, mail: Mail, mark: EmailMark, tally:
     tally.answered += 1
 
 
-def _mark(job: Job, ctx: Context, mail: Mail, domain: str) -> EmailMark:
-    """Commit the mark."""
+def _mark(job: Job, ctx: Context, mail: Mail, domain: str, *, needs_token: bool) -> EmailMark:
+    """Commit the mark, and pay for a mail that is to be sent. Without a token, the mark is rolled back."""
     with ctx.chunk() as chunk:
-        return mark_email(
+        mark = mark_email(
             chunk.connection,
             job,
             recipient=mail.recipient,
@@ -143,6 +134,9 @@ def _mark(job: Job, ctx: Context, mail: Mail, domain: str) -> EmailMark:
             provider=PROVIDER,
             domain=domain,
         )
+        if needs_token and mark.decision == "send":
+            ctx.take_token()
+        return mark
 
 
 def _record_failure(job: Job, ctx: Context, mail: Mail, outcome: str, error: Exception | None) -> None:

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from threading import Condition, Event, Thread
 from typing import Final
 
-from jobrunner.errors import Snooze
+from jobrunner.errors import GaveWay, Snooze
 from jobrunner.kinds.email.mail import Mail, ProviderBusy, SessionRefused, StaleSession
 from jobrunner.kinds.email.pipelining import Pipelining
 from jobrunner.kinds.email.settings import SmtpSettings
@@ -93,11 +93,17 @@ class SessionPool:
                 self._keep(session, may_keep)
                 is_kept = True
 
-        try:
-            yield Loan(session, hand_back)
+        def keep_or_quit() -> None:
             hand_back()
             if not is_kept:
                 session.quit()
+
+        try:
+            yield Loan(session, hand_back)
+            keep_or_quit()
+        except GaveWay:  # between two mails
+            keep_or_quit()
+            raise
         finally:
             if is_kept:
                 with self._changed:
@@ -155,7 +161,7 @@ class SessionPool:
         try:
             yield
             self._succeeded_at = self._clock()
-        except StaleSession:
+        except StaleSession, GaveWay:
             self._succeeded_at = self._clock()  # the server may still count it when its successor connects
             raise
         except ProviderBusy as error:

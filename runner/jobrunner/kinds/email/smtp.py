@@ -69,6 +69,11 @@ class SmtpSession:
         is_young = monotonic() - self._opened_at < REUSE_SECONDS
         return is_young and mails <= self.mails_left and all(self._accepted) and settings == self._settings
 
+    def fits(self, mail: Mail) -> bool:
+        """Return whether a mail is within the server's announced size. A larger one is never handed to it."""
+        announced = self._smtp.esmtp_features.get("size", "")
+        return not (announced.isdecimal() and 0 < int(announced) < sum(map(len, mail.pieces)))
+
     def send(self, mail: Mail) -> str:
         """Send one mail and return the server's reply. The outcome is unknown only if that last reply is lost.
 
@@ -143,9 +148,9 @@ class SmtpSession:
 
     def _check_size(self, mail: Mail) -> None:
         """Refuse a mail over the server's announced limit. Some servers would hang up, which looks like an outage."""
-        announced = self._smtp.esmtp_features.get("size", "")
-        size_bytes = sum(map(len, mail.pieces))
-        if announced.isdecimal() and 0 < int(announced) < size_bytes:
+        if not self.fits(mail):
+            announced = self._smtp.esmtp_features["size"]
+            size_bytes = sum(map(len, mail.pieces))
             raise MailRefused(
                 f"the message has {size_bytes} bytes, and the server accepts {announced}: send large files as links",
                 permanent=True,
