@@ -11,6 +11,7 @@ import psycopg
 from jobrunner.db.call import Call
 from jobrunner.db.queries import limits
 from jobrunner.db.queries.dashboard import Ask
+from jobrunner.db.queries.limit_gaps import limit_gaps
 from jobrunner.errors import UsageError
 from jobrunner.settings import RATE_OF_BURST
 from jobrunner.util.durations import parse_rate
@@ -33,14 +34,17 @@ def preview(login: Login, verb: str, fields: Fields) -> Preview:
     if not shared:
         texts.pop("shared_limit", None)
     bursts = {burst: (rate, "one second's worth of") for burst, rate in RATE_OF_BURST.items()}
-    is_per_runner = False
+    gaps = login.ask(limit_gaps())
+    notes = gaps.notes(stored.job_kinds, has_own_limit=verb == "limit")
     if verb == "limit":
         bursts = {"burst": ("max_rate", str(stored.burst_per_tenant or DEFAULT_BURST))}
         is_per_runner = not (stored.is_shared or stored.shared_limit or stored.max_rate_per_tenant)
+        if is_per_runner and not gaps.ignore_tenants(stored.job_kinds):
+            notes.append(PER_RUNNER.format(stored.name))
     return Preview(
         stored.name,
         texts,
-        notes=[PER_RUNNER.format(stored.name)] if is_per_runner else [],
+        notes=notes,
         inputs=texts,
         choices={"shared_limit": {"": "none"} | shared},
         bursts=bursts,
@@ -71,7 +75,14 @@ def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:
             causes[name] = f"{causes.get(name, '')} {conflict}".lstrip()
         raise Mistake(causes, list(changes)) from error
     if verb == "limit":
-        return " ".join([_describe_tenant_limits(stored, changes, _texts(login.ask, verb, fields)), *notices])
+        now = _texts(login.ask, verb, fields)
+        gaps = login.ask(limit_gaps())
+        notes = gaps.notes(
+            stored.job_kinds, has_own_limit=any(now.values()), has_max_running=now["max_running"] not in ("", "0")
+        )
+        if not gaps.ignore_tenants(stored.job_kinds):  # the notices say how the limit would be enforced
+            notes += notices
+        return " ".join([_describe_tenant_limits(stored, changes, now), *notes])
     said = f"The limits of {stored.name} were changed."
     if joined := changes.get("shared_limit"):
         said += f" Its own limits and those of its tenants still apply, but cannot exceed {joined}."

@@ -14,6 +14,7 @@ from jobrunner.cli.output import say, show
 from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
 from jobrunner.db.queries import limits
+from jobrunner.db.queries.limit_gaps import LimitGaps, limit_gaps
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
 
@@ -93,18 +94,35 @@ def limit(
                 f"there is no kind named {kind}, and no shared limit: `jobrunner kinds` and `jobrunner limit` list them"
             )
         chosen = [] if tenant is None else tenant_ids(session, [tenant])
-        session.connection().add_notice_handler(_print_note)
+        gaps = session.run(limit_gaps())
+        if not (chosen and gaps.ignore_tenants(stored.job_kinds)):  # the notices say how the limit would be enforced
+            session.connection().add_notice_handler(_print_note)
         if changes and chosen:
             _refuse_lone_burst(session, stored, chosen[0], changes)
             session.run(limits.set_tenant_limits(chosen[0], kind, changes, principal(actor)))
         elif writes:
             session.run(limits.set_limits(kind, stored, changes, principal(actor), is_shared=create))
         _show_limits(session, kind, chosen, as_json=as_json)
+        _print_gaps(session, gaps, kind, chosen)
 
 
 def _print_note(notice: Diagnostic) -> None:
     if notice.severity_nonlocalized == "NOTICE":
         typer.echo(f"note: {notice.message_primary}. {notice.message_hint}", err=True)
+
+
+def _print_gaps(session: Session, gaps: LimitGaps, name: str, tenants: Sequence[UUID]) -> None:
+    """Say where the tenants' limits that were shown have no effect."""
+    stored = session.run(limits.limits_of(name))
+    scopes = [stored, session.run(limits.limits_of(stored.shared_limit))] if stored.shared_limit else [stored]
+    own = [each for scope in scopes for each in _own_limits(session, scope.name, tenants)]
+    has_max_running = any(each.max_running for each in own) or any(each.max_running_per_tenant for each in scopes)
+    for note in gaps.notes(stored.job_kinds, has_own_limit=bool(own), has_max_running=has_max_running):
+        typer.echo(f"note: {note}", err=True)
+
+
+def _own_limits(session: Session, name: str, tenants: Sequence[UUID]) -> list[Any]:
+    return [own for own in session.run(limits.tenant_limits(name)) if not tenants or own.tenant_id in tenants]
 
 
 def _list_shared_limits(session: Session, *, as_json: bool) -> None:
@@ -145,8 +163,7 @@ def _rows(session: Session, stored: Any, tenants: Sequence[UUID], scope: str, of
         (f"each tenant{of}", None, stored.max_running_per_tenant, stored.max_rate_per_tenant, stored.burst_per_tenant),
         *(
             (f"tenant{of}", own.tenant_name or own.tenant_id, own.max_running, limits.format_rate(own.rps), own.burst)
-            for own in session.run(limits.tenant_limits(stored.name))
-            if not tenants or own.tenant_id in tenants
+            for own in _own_limits(session, stored.name, tenants)
         ),
         *([(f"each lock key{of}", None, *per_key)] if any(per_key) else []),
     ]
