@@ -34,6 +34,7 @@ begin
   if v_job.available_at <= clock_timestamp() or v_job.available_at = mdm._parked() then
     return 'already_due';
   end if;
+  perform mdm._keep_requested_starts(array[p_job_id]);
   update mdm.aa_job j set available_at = clock_timestamp() where j.id = p_job_id;
   perform mdm._restart_expiry(p_job_id);
   perform mdm.write_audit('job_enqueued', p_actor_principal_id, v_job.tenant_id, 'job', p_job_id::text,

@@ -37,6 +37,7 @@ declare
 begin
   if p_is_unstarted then
     perform mdm._refund_tokens(p_job_ids);
+    perform mdm._keep_requested_starts(p_job_ids);
   end if;
   if p_reason is distinct from mdm._yield_reason() then  -- a job that only gives way is not superseded
     v_retired := array(select r.id from mdm._retire_superseded(p_job_ids, null) r (id));
@@ -120,6 +121,9 @@ begin
       hint = 'Pass one delay for each job id, or NULL for none.';
   end if;
   v_locked := mdm._lock_leased_many(p_job_ids, p_lease_nos, p_retry_afters);
+  if p_is_unstarted and cardinality(p_job_ids) > coalesce(cardinality(v_locked.o_ids), 0) then
+    perform mdm._undo_cancelled_claims(p_job_ids, p_lease_nos);
+  end if;
   if p_is_unstarted and array_remove(v_locked.o_retry_afters, null) <> '{}' then
     perform mdm._keep_deadlines(v_locked.o_ids);
   end if;

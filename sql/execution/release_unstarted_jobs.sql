@@ -22,4 +22,5 @@ $$;
 comment on function mdm.release_unstarted_jobs(bigint[], bigint[], interval[]) is
   'Like release_jobs, for jobs whose handlers were not called under these leases. They do not count towards a rate. '
   'Only a job that has never started can expire. So unless it has started under an earlier lease, the job can still '
-  'expire, and a delay does not move the time at which it expires. Raises MJ005 if the arrays differ in length.';
+  'expire, and a delay does not move the time at which it expires. A job that was cancelled meanwhile is not '
+  'returned, but no longer counts as started for its idempotency key. Raises MJ005 if the arrays differ in length.';

@@ -51,6 +51,6 @@ begin
       and j.status = 'pending'
       and coalesce(j.due_at, j.available_at) <= statement_timestamp()
       and j.idempotency_key ^@ j.lock_key
-      and not exists (select from mdm.aa_job_step s where s.job_id = j.id));
+      and not exists (select from mdm.aa_job_step s where s.job_id = j.id and s.name <> 'jobrunner.start'));
 end
 $$;
