@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from jobrunner.execution.workflows.waits import JOINS, Item, is_sleep, sort_of
 from jobrunner.payload.encoding import SCALARS, dump
+from jobrunner.payload.saved_numbers import SavedNumbers
 
 DIGEST_BYTES: Final = 6
 DIGEST_CHARACTERS: Final = 8
@@ -25,6 +26,8 @@ SORT: Final = "sort"
 TENANT: Final = "tenant_id"
 START: Final = "available_at"  # a delay counts from now, so it gives another time in each run
 TRACE: Final = ("traceparent", "tracestate", "baggage")  # these belong to the run, and not to the job
+AS_NUMBER: Final = "~number"
+AS_TEXT: Final = "~text"
 
 Fields = dict[str, str]  # the digests of one item, by paths such as "payload.mail.to"
 # By path, the digests of the items that have it, or one for all. Then the places of those items, unless all have it.
@@ -48,17 +51,24 @@ class Match(NamedTuple):
     changed: Sequence[str] = ()
 
 
-def save_items(items: Sequence[Item]) -> SavedFields:
+def save_items(items: Sequence[Item], numbers: SavedNumbers | None = None) -> SavedFields:
     """Return what `match_items` needs to know of a list."""
-    return _pack([*map(_fields_of, items)])
+    fields = [*map(_fields_of, items)]
+    if numbers:
+        _add_text_forms(fields, items, numbers)
+    return _pack(fields)
 
 
-def match_items(saved: SavedFields, items: Sequence[Item]) -> Match:
+def match_items(saved: SavedFields, items: Sequence[Item], numbers: SavedNumbers | None = None) -> Match:
     """Find the items of a list, which has the saved size, among the saved ones. Raises NoMatch."""
     now = [*map(_fields_of, items)]
     if _pack(now) == saved:
         return Match()
-    before = _unpack(saved, len(now))
+    before = [*map(_without_text_forms, _unpack(saved, len(now)))]
+    if numbers:
+        _use_saved_forms(before, now, items, numbers)
+    if before == now:
+        return Match()
     places = [0] * len(now)
     sorts = _split(before, now, ([*range(len(now))], [*range(len(now))]), {SORT})
     if any(len(old) != len(new) for old, new in sorts.values()):
@@ -147,6 +157,62 @@ def _columns(items: Sequence[Fields]) -> dict[str, dict[int, str]]:
         for path, digest in fields.items():
             columns[path][place] = digest
     return dict(columns)
+
+
+# -- a number from a step or child is text to a runner of 0.18.0, and identifies the same item in both forms
+
+
+def _text_forms(
+    fields: list[Fields], items: Sequence[Item], numbers: SavedNumbers
+) -> Iterator[tuple[list[Fields], str, list[str]]]:
+    """Yield the items of a sort, a path that has such numbers in them, and its digests with the numbers as text."""
+    payloads = numbers.json_as_text([item.get("payload") for item in items])
+    sorts: dict[str, list[tuple[Fields, Fields]]] = defaultdict(list)
+    for own, item, payload in zip(fields, items, payloads, strict=True):
+        sorts[own[SORT]].append((own, _fields_of({**item, "payload": payload})))
+    for pairs in sorts.values():
+        group = [own for own, _ in pairs]
+        for path in _columns(group):
+            texts = [as_text.get(path, "") for _, as_text in pairs]
+            if texts != _column(group, path):
+                yield group, path, texts
+
+
+def _add_text_forms(fields: list[Fields], items: Sequence[Item], numbers: SavedNumbers) -> None:
+    """Save both forms under paths of their own. 0.18.0 takes the one that it has for a renamed argument.
+
+    It follows a renaming only from the top level, if every item has the argument, and no other has the same values.
+    """
+    forms = [each for each in _text_forms(fields, items, numbers) if all(each[2])]
+    alike = Counter(tuple(sorted(texts)) for _, _, texts in forms)
+    for group, path, texts in forms:
+        if alike[tuple(sorted(texts))] == 1:
+            flat = path.replace(".", ":").replace(":", ".", 1)
+            for own, text in zip(group, texts, strict=True):
+                own[flat + AS_NUMBER] = own.pop(path)
+                own[flat + AS_TEXT] = text
+
+
+def _without_text_forms(fields: Fields) -> Fields:
+    return {
+        path.removesuffix(AS_NUMBER).replace(":", ".") if path.endswith(AS_NUMBER) else path: digest
+        for path, digest in fields.items()
+        if not path.endswith(AS_TEXT)
+    }
+
+
+def _use_saved_forms(before: list[Fields], now: list[Fields], items: Sequence[Item], numbers: SavedNumbers) -> None:
+    """Where the list was saved with text, compare it as text."""
+    for group, path, texts in [*_text_forms(now, items, numbers)]:
+        saved = _column([each for each in before if each[SORT] == group[0][SORT]], path)
+        if sorted(saved) == sorted(texts):
+            for own, text in zip(group, texts, strict=True):
+                if text:
+                    own[path] = text
+
+
+def _column(items: list[Fields], path: str) -> list[str]:
+    return [each.get(path, "") for each in items]
 
 
 # -- matching
