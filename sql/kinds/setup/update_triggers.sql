@@ -19,6 +19,7 @@ begin
     and t.tgenabled in ('O', 'A')
     and t.tgqual is null
     and (cardinality(t.tgattr::int2[]) = 0 or a.attnum = any (t.tgattr::int2[]))
+    and p.oid <> 'mdm._set_search_vector()'::regprocedure
     -- PostgreSQL's own functions, such as those of foreign keys, record nothing.
     and p.pronamespace <> 'pg_catalog'::regnamespace;
   if v_triggers is not null then

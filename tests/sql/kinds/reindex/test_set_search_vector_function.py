@@ -7,6 +7,7 @@ from copies import dump_text, load
 from factories.entities import add_entities, chunk, make_type, words
 from factories.jobs import claim_one, enqueue, make_tenant, refused, value
 from factories.uploads import imported
+from incli import run
 from installed import hand_to_plain_owner
 from jobrunner import schema
 from jobrunner.errors import SchemaError
@@ -14,9 +15,11 @@ from servers.cluster import database
 
 GERMAN = """
     create function public.german(p_entity mdm.ddm_entity, p_keys text[]) returns tsvector language sql stable
-    return to_tsvector('german', (select string_agg(p_entity.attributes ->> k, ' ') from unnest(p_keys) k))"""
+    as $$ select to_tsvector('german', string_agg(p_entity.attributes ->> k, ' ')) from unnest(p_keys) k $$"""
 REGISTER = "select mdm.set_search_vector_function('public.german')"
 REGISTERED = "select mdm._search_vector_function()::text"
+UNQUOTED = """select array_agg(proname::text) from pg_proc
+    where 'mdm.ddm_entity'::regtype = any (proargtypes) and prosqlbody is not null"""
 HOUSES = {"name": "Häuser von Berlin", "note": "hidden"}
 STEMS = {"haus", "berlin"}
 
@@ -69,6 +72,46 @@ def test_registered_function_cannot_be_swapped_for_another_of_its_name(platform)
     platform.execute("alter function public.german rename to deutsch")
     platform.execute(GERMAN.replace("'german'", "'simple'"))
     assert words(platform, add_houses(platform)[0]) == STEMS
+
+
+@pytest.mark.parametrize("function", ["public.german", "mdm.folded_vector"])
+def test_registration_blocks_no_change_of_the_table(platform, function):
+    platform.execute("select mdm.set_search_vector_function(%s)", [function])
+    platform.execute("alter table mdm.ddm_entity add source varchar(9) not null default 'manual'")
+    platform.execute("alter table mdm.ddm_entity alter source type text")
+    assert value(platform, UNQUOTED) is None, "only newer minor releases of PostgreSQL refuse"
+    assert "berlin" in words(platform, add_houses(platform)[0])
+
+
+def test_writer_needs_no_privilege_on_the_functions_schema(platform):
+    platform.execute("""
+        create schema linguistics;
+        alter function public.german set schema linguistics;
+        grant usage on schema linguistics to mdm_owner;
+        grant select, update on mdm.ddm_entity, mdm.ddm_entity_type_attribute to mdm_producer""")
+    [entity] = add_houses(platform)
+    platform.execute(REGISTER.replace("public", "linguistics"))
+    platform.execute("set local role mdm_producer; update mdm.ddm_entity set entity_key = 'new'")
+    assert words(platform, entity) == STEMS
+
+
+@pytest.mark.slow
+def test_upgrade_converts_our_wrapper_and_names_the_platforms_function(fresh_dsn, connect, lines):
+    conn = connect(dsn=fresh_dsn)
+    conn.execute(GERMAN.replace("as $$", "return (").replace("$$", ")"))
+    conn.execute("""
+        create or replace function mdm._search_vector(p_entity mdm.ddm_entity, p_keys text[]) returns tsvector
+        stable set search_path = pg_catalog, pg_temp return public.german(p_entity, p_keys)""")
+    schema.migrate(fresh_dsn)
+    assert value(conn, UNQUOTED) == ["german"]
+    assert value(conn, REGISTERED) == "german"
+    assert "function public.german has a body without quotes" in lines.text
+    assert "function public.german has a body without quotes" in run(fresh_dsn, "doctor")[1]
+
+    conn.execute(GERMAN.replace("create", "create or replace"))  # as the warning says
+    conn.execute("alter table mdm.ddm_entity add source text not null default 'manual'")
+    assert "without quotes" not in run(fresh_dsn, "doctor")[1]
+    assert words(conn, add_houses(conn)[0]) == STEMS
 
 
 @pytest.mark.parametrize("role", ["mdm_admin", "mdm_worker", "mdm_platform", "mdm_indexer"])
@@ -136,6 +179,7 @@ def test_copy_keeps_the_function_unless_its_owner_is_not_trusted(pg_server, fres
         with psycopg.connect(dsn, autocommit=True) as copy:
             assert words(copy, add_houses(copy)[0]) == STEMS
             assert reindex(copy)["rows_changed"] == 0
+            assert value(copy, "select oprowner::regrole::text from pg_operator where oprname = '@>>'") == "mdm_owner"
     with database(pg_server) as dsn:
         no_event_triggers = b"\n".join(
             statement for statement in dump.split(b"\n\n") if b"EVENT TRIGGER" not in statement
@@ -145,4 +189,5 @@ def test_copy_keeps_the_function_unless_its_owner_is_not_trusted(pg_server, fres
             schema.migrate(dsn)
         with psycopg.connect(dsn, autocommit=True) as copy:
             copy.execute("drop function mdm._search_vector")
-        assert schema.migrate(dsn).adopted
+            assert schema.migrate(dsn).adopted
+            assert value(copy, REGISTERED) is None
