@@ -59,3 +59,19 @@ def test_upgrade_prints_the_triggers_that_it_cannot_replace(fresh_dsn, connect, 
     assert "enqueue_index_sync" not in statement
     conn.execute(statement)
     assert conn.execute(TRIGGERS).fetchall() == current
+
+
+def test_upgrade_removes_our_column_lists_but_not_a_platforms_own(fresh_dsn, connect):
+    conn = connect(dsn=fresh_dsn)
+    listing = "select array_agg(tgname::text) from pg_trigger where tgfoid::regproc::text ~ 'enqueue' and tgattr <> ''"
+    conn.execute("""
+        alter table mdm.ddm_attachment owner to current_user;
+        create or replace trigger aa_import_bulk_import after insert or update of status on mdm.aa_import
+          for each row execute function mdm.enqueue_bulk_import();
+        create or replace trigger ddm_attachment_virus_scan
+          after insert or update of virus_scan_status, storage_key, size_bytes on mdm.ddm_attachment
+          for each row execute function mdm.enqueue_virus_scan();
+        create trigger own after update of virus_scan_status on mdm.ddm_attachment
+          for each row execute function mdm.enqueue_virus_scan()""")
+    schema.migrate(fresh_dsn)
+    assert conn.execute(listing).fetchone() == (["own"],)

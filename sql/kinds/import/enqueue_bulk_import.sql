@@ -6,7 +6,14 @@ security definer
 set search_path = pg_catalog, pg_temp
 as $$
 begin
-  if new.status = 'pending' and mdm._is_enabled('bulk_import') then
+  if new.status is distinct from 'pending' then
+    return null;
+  end if;
+  -- An edit of a waiting import keeps its place in the order. An update that changes nothing asks for the job again.
+  if old.status = 'pending' and to_jsonb(old) - 'updated_at' <> to_jsonb(new) - 'updated_at' then
+    return null;
+  end if;
+  if mdm._is_enabled('bulk_import') then
     perform mdm._require_own_type(new.entity_type_id);
     perform mdm._enqueue_import(new.id, new.tenant_id, new.entity_type_id);
   end if;
@@ -15,5 +22,5 @@ end
 $$;
 
 comment on function mdm.enqueue_bulk_import() is
-  'Row trigger for aa_import, after insert or update of status. Enqueues bulk_import when the status is pending. '
+  'Row trigger for aa_import, after insert or update. Enqueues bulk_import when the status is set to pending. '
   'Does nothing while the kind is disabled. Runs as the schema owner.';
