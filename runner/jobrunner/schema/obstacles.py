@@ -59,3 +59,11 @@ def find_hidden_rows(conn: Connection) -> list[tuple[str, str]]:
         run_files(conn, [*contract, "setup/obstacles/hidden_rows.sql", "setup/obstacles/policies.sql"])
         findings = [each["finding"] for each in bookkeeping.obstacles(conn)]
     return sorted({(each["problem"], each["remedy"]) for each in findings})
+
+
+def find_blocking_functions(conn: Connection) -> dict[str, str]:
+    """Run the installer's check of functions for search vectors. Return the remedy for each problem."""
+    with conn.transaction(force_rollback=True):
+        bookkeeping.configure(conn, {"mdm.is_doctor": "on"})
+        run_files(conn, ["kinds/setup/blocking_functions.sql"])
+        return bookkeeping.blocking_functions(conn)

@@ -56,6 +56,30 @@ def obstacles(conn: Connection) -> list[dict[str, Any]]:
     return list(scalar(conn, "select current_setting('mdm.obstacles')::jsonb"))
 
 
+def blocking_functions(conn: Connection) -> dict[str, str]:
+    """Return what sql/kinds/setup/blocking_functions.sql has found."""
+    return dict(scalar(conn, "select current_setting('mdm.blocking_functions')::jsonb"))
+
+
+def parse_feed(conn: Connection, table: str, columns: str) -> None:
+    """Have the server parse the statements of the outbox's feed. That needs no privilege on a table, and runs nothing.
+
+    They are those of mdm._copy_events_statements and mdm.report_fed_event, which few logins may call.
+    """
+    statements = (
+        f"""insert into mdm.aa_outbox_event (platform_event_id, tenant_id, event_type, object_type, object_id, payload)
+            select c.* from (select id, tenant_id, {columns}
+            from {table} e where e.status = 'pending') c""",
+        f"update {table} set status = 'dispatched'",
+        f"update {table} set status = 'failed'",
+    )
+    with conn.transaction(force_rollback=True):
+        conn.execute("set local search_path = pg_catalog, pg_temp")
+        for statement in statements:
+            conn.execute(f"prepare mdm_feed as {statement}".encode(), binary=True)  # binary allows only one statement
+            conn.execute("deallocate mdm_feed")
+
+
 def job_schema_revision(conn: Connection, *, assumed: int) -> int | None:
     """Return the revision of the installed schema: None before 0.2.0, and `assumed` if the login may not ask."""
     may_call = scalar(conn, "select has_function_privilege(to_regprocedure('mdm.job_schema_revision()'), 'execute')")

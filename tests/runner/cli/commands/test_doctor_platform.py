@@ -64,6 +64,32 @@ def test_obstacle_fails_only_while_its_kind_has_unfinished_or_dead_jobs(platform
     assert found_by("contract", fresh_dsn) == [failure]
 
 
+def test_obstacle_fails_without_jobs_until_the_platform_drops_the_kinds_trigger(platform, fresh_dsn):
+    platform.execute("alter table mdm.aa_import rename last_row_no to other")
+    [failure] = found_by("contract", fresh_dsn)
+    assert failure.startswith("fail bulk_import: column mdm.aa_import.last_row_no")
+    platform.execute("drop trigger aa_import_bulk_import on mdm.aa_import")
+    platform.execute("alter table mdm.aa_import rename status to state")
+    code, out, _ = run(make_conninfo(fresh_dsn, user="test_mdm_monitor"), "doctor")
+    assert code == 0, out
+
+
+def test_trigger_on_a_stand_in_does_not_make_its_kind_used(platform, fresh_dsn):
+    platform.execute("""
+        alter table mdm.aa_import owner to mdm_platform;
+        alter table mdm.ddm_entity owner to current_user;
+        alter table mdm.ddm_entity rename updated_at to changed_at""")
+    [warning] = found_by("contract", fresh_dsn)
+    assert warning.startswith("warn bulk_import:")
+
+
+def test_audit_log_that_refuses_an_enqueue_fails_without_jobs(platform, fresh_dsn):
+    platform.execute("alter table mdm.aa_audit_log owner to current_user")
+    platform.execute("delete from mdm.aa_audit_log; alter table mdm.aa_audit_log add origin text not null")
+    [failure] = found_by("contract", fresh_dsn)
+    assert failure.startswith("fail the engine: column mdm.aa_audit_log.origin is mandatory")
+
+
 def test_lost_label_and_grant_are_found_even_by_a_login_that_could_restore_them(platform, fresh_dsn):
     platform.execute(
         """alter type mdm.audit_action rename value 'email_sent' to 'mailed';
