@@ -1,4 +1,4 @@
--- Lets maintenance delete the old rows of a stand-in table. Nothing is deleted until an administrator calls this.
+-- Lets maintenance delete the old rows of a table. Nothing is deleted until an administrator calls this.
 create or replace function mdm.set_retention(
   p_table_name text,
   p_retention interval,
@@ -23,7 +23,7 @@ begin
   elsif not exists (select from mdm.aa_job_retention r where r.table_name = p_table_name) then
     raise exception using errcode = 'MJ005', message = format('table %L has no retention setting', p_table_name),
       hint = 'Pass a table_name from mdm.table_retention(). For jobs, use mdm.set_job_kind.';
-  elsif p_retention is not null and not mdm._is_stand_in(p_table_name) then
+  elsif p_retention is not null and not mdm._may_have_retention(p_table_name) then
     raise exception using errcode = 'MJ007', message = format('mdm.%s belongs to the platform', p_table_name),
       hint = 'Have the platform delete its old rows.';
   elsif p_retention not between c_shortest and c_longest then

@@ -49,6 +49,17 @@ as $$
       and obj_description(c.oid, 'pg_class') like '%stand-in%');
 $$;
 
+-- Returns whether a table of aa_job_retention may be purged. A plain name counts only while it is a stand-in's. A name
+-- with its schema is a platform's own table, which the installer has connected to a kind.
+create or replace function mdm._may_have_retention(p_table_name text)
+returns boolean
+language sql
+stable
+parallel safe
+as $$
+  select strpos(p_table_name, '.') > 0 or mdm._is_stand_in(p_table_name);
+$$;
+
 -- Returns the tables of the job system that have a tenant policy, which is a policy named <table>_tenant.
 -- Without roles, the platform's tables may have our owner and such a policy too. They are left out, because whether
 -- their row-level security is forced is not for us to change.

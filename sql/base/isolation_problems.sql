@@ -42,6 +42,15 @@ as $$
         or (p.name = 'unknown' and not exists (select from mdm.aa_principal o where o.role_name = r.rolname)))
   group by r.rolname
   union all
+  select format('%s may still read every tenant''s rows in the tables of mdm jobs, although %s', a.role, w.reason),
+    'Run `jobrunner migrate`, which takes that access away: see docs/explanation/roles.md#the-schemas-owner.'
+  from mdm._admitted_roles() a (role)
+  cross join lateral mdm._why_not_admitted(a.role) w (reason)
+  where w.reason is not null
+    and not pg_has_role(a.role, mdm._owner(), 'usage')
+    and (mdm.active_tenant_setting() is not null or exists (select from mdm.aa_principal_tenant)
+      or exists (select from mdm._tables_with_policies()))
+  union all
   select m.o_problem, m.o_remedy from mdm._missing_principal() m;
 $$;
 

@@ -97,6 +97,7 @@ as $$
     t.size_bytes::double precision
   from mdm.table_retention() t
   where t.retention is null
+    and strpos(t.table_name, '.') = 0  -- a platform's own table has no gauge
   union all
   select 'mdm_jobs_violations', null, null, coalesce(sum(v.violations), 0)::double precision
   from mdm.aa_job_violation v

@@ -1,4 +1,4 @@
--- Deletes the old rows of the stand-in tables that have a retention.
+-- Deletes the old rows of the tables that have a retention.
 --
 -- Rows that are still needed stay whatever their age, and there may be millions. So a purge function looks at one batch
 -- of keys after p_after, and returns how many rows it deleted and where to continue. NULL starts over.
@@ -46,7 +46,7 @@ begin
 end
 $$;
 
--- Purges the next batch of a stand-in table that has a retention, and returns the number of deleted rows.
+-- Purges the next batch of a table that has a retention, and returns the number of deleted rows.
 -- A tenant-bound login would take other tenants' jobs for deleted ones, so it purges nothing.
 create or replace function mdm._purge_table(p_table_name text, p_limit int)
 returns int
@@ -62,7 +62,7 @@ begin
   from mdm.aa_job_retention r
   where r.table_name = p_table_name
   for no key update skip locked;
-  if v_setting.retention is null or mdm.bound_tenants() is not null or not mdm._is_stand_in(p_table_name) then
+  if v_setting.retention is null or mdm.bound_tenants() is not null or not mdm._may_have_retention(p_table_name) then
     return 0;
   end if;
   execute format('select p.o_deleted, p.o_after from mdm.%I($1, $2, $3) p', v_setting.purge_function)

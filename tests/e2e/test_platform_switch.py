@@ -160,13 +160,16 @@ def all_kinds_run(platform, key):
 def application_cannot_use_what_was_made_for_the_jobs(platform):
     for statement in (
         "delete from mdm.aa_audit_log",
-        "select secret from mdm.aa_webhook_endpoint",
         "select from mdm.aa_email_suppression",
         "select from mdm.aa_webhook_delivery",
         "select from mdm.aa_outbox_event",
     ):
         with pytest.raises(psycopg.errors.InsufficientPrivilege):
             platform.execute(platform.app_dsn(), statement)
+    with psycopg.connect(platform.app_dsn()) as app:
+        assert len(app.execute("select secret from mdm.aa_webhook_endpoint").fetchall()) == 1
+        app.execute("select set_config('app.tenant_id', md5('Süd'), true)")
+        assert app.execute("select secret from mdm.aa_webhook_endpoint").fetchall() == []
 
 
 def platform_can_recreate_triggers_and_replace_its_functions(platform):

@@ -18,6 +18,56 @@ begin
 end
 $$;
 
+-- Returns whether a table has a column of this name that holds a time, and that can be written.
+create or replace function mdm._has_time_column(p_table regclass, p_column name)
+returns boolean
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return exists (
+    select
+    from pg_catalog.pg_attribute a
+    join pg_catalog.pg_type t on t.oid = a.atttypid
+    where a.attrelid = p_table
+      and a.attname = p_column
+      and a.attgenerated = ''
+      and coalesce(nullif(t.typbasetype, 0), t.oid) in ('timestamptz'::regtype, 'timestamp'::regtype));
+end
+$$;
+
+-- Returns the expression for the age of an event of a platform's outbox, called e, or NULL if no column tells.
+-- Events may have been dispatched without getting a dispatched_at.
+create or replace function mdm._fed_event_time(p_table regclass)
+returns text
+language sql
+stable
+parallel safe
+as $$
+  select 'coalesce(' || string_agg('e.' || c.name, ', ' order by c.place) || ')'
+  from unnest('{dispatched_at, created_at}'::name[]) with ordinality c (name, place)
+  where mdm._has_time_column(p_table, c.name);
+$$;
+
+-- Lets mdm.set_retention accept a platform's outbox, under its present name. Its retention stays as it is.
+-- Maintenance holds that row while it waits for the table, so the row is written only if the name has changed.
+create or replace function mdm._offer_retention(p_table regclass)
+returns void
+language plpgsql
+set search_path = pg_catalog, pg_temp
+as $$
+begin
+  update mdm.aa_job_retention r
+  set table_name = p_table::text
+  where r.purge_function = '_purge_fed_outbox'
+    and r.table_name <> p_table::text;
+  insert into mdm.aa_job_retention (table_name, purge_function)
+  select p_table::text, '_purge_fed_outbox'
+  where not exists (select from mdm.aa_job_retention r where r.purge_function = '_purge_fed_outbox');
+end
+$$;
+
 -- Copies the pending events of p_source, called e, that meet p_condition: returns the statement for that, and a query
 -- for whether there are any. Even an insert of no rows would enqueue a job.
 create or replace function mdm._copy_events_statements(
@@ -65,6 +115,7 @@ as $$
 declare
   c_table constant regclass := mdm._fed_outbox();
 begin
+  delete from mdm.aa_job_retention r where r.purge_function = '_purge_fed_outbox';
   if c_table is not null then
     execute format('
       drop trigger if exists mdm_feed_outbox on %1$s;

@@ -1,4 +1,4 @@
--- The path or query of a webhook URL often holds a credential. A view calls this, so it cannot be private.
+-- The path or query of a webhook URL often holds a credential.
 create or replace function mdm.visible_url(p_url text)
 returns text
 language sql

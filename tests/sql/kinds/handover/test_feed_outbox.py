@@ -6,6 +6,7 @@ import pytest
 from factories.former_queue import hand_back
 from factories.jobs import claim, refused, value
 from factories.outbox import make_endpoint, make_event, states, store, take
+from planner.plans import watching
 
 OWN_OUTBOX = """
     create type own_status as enum ('pending', 'dispatched', 'failed', 'skipped');
@@ -157,3 +158,85 @@ def test_restrictive_policy_is_refused(conn):
     conn.execute("create policy hidden on own_outbox as restrictive using (false)")
     with refused("MJ007", match="the restrictive policy hidden"):
         feed(conn)
+
+
+@pytest.mark.parametrize(
+    ("column", "is_granted", "answer", "is_set"),
+    [
+        ("timestamptz", True, 204, True),
+        ("timestamp(3)", True, 204, True),
+        ("timestamptz", True, 500, False),
+        ("timestamptz", False, 204, False),
+        ("bigint", True, 204, False),
+        ("timestamptz generated always as (null) stored", True, 204, False),
+    ],
+)
+def test_dispatched_event_gets_its_time_if_we_may_write_it(conn, column, is_granted, answer, is_set):
+    feed(conn)
+    conn.execute(f"alter table own_outbox add dispatched_at {column}")
+    if is_granted:
+        feed(conn)
+    write(conn, "a")
+    for _ in range(2):
+        dispatch(conn, answer)
+    assert own_states(conn) == ["dispatched" if answer == 204 else "failed"]
+    assert value(conn, "select dispatched_at is not null from own_outbox") is is_set
+
+
+def test_key_can_be_widened(conn):
+    feed(conn)
+    conn.execute("alter table own_outbox alter id type bigint, alter id set default 5000000000")
+    write(conn, "a")
+    dispatch(conn, 204)
+    assert own_states(conn) == ["dispatched"]
+
+
+def test_repeated_call_does_not_compare_each_event_with_each_copy(conn):
+    write(conn, *["history"] * 2000, status="dispatched")
+    write(conn, *["waiting"] * 500)
+    feed(conn)
+    conn.execute("analyze own_outbox, mdm.aa_outbox_event")
+    with watching(conn, "aa_outbox_event") as watch:
+        assert feed(conn) == 0
+    assert 0 < watch.read + watch.removed <= 1000
+
+
+def retained(conn):
+    return value(conn, "select array(select table_name from mdm.table_retention() where table_name !~ '^aa_')")
+
+
+def test_dispatched_events_are_deleted_only_after_opting_in(conn):
+    feed(conn)
+    assert retained(conn) == []
+    conn.execute(
+        "alter table own_outbox add created_at timestamptz default '2000-01-01', add dispatched_at timestamptz"
+    )
+    write(conn, *["recent"] * 15, "old", *["without a time"] * 15, status="dispatched")
+    for status in "pending", "failed", "skipped":
+        write(conn, status, status=status)
+    conn.execute("""
+        update own_outbox set dispatched_at = now() - interval '29 days' where name = 'recent';
+        update own_outbox set dispatched_at = now() - interval '31 days' where name = 'old'""")
+
+    def names_after_maintenance():
+        for _ in range(5):
+            conn.execute("select mdm.cleanup_step(1)")  # ten events at a time
+        return value(conn, "select array_agg(distinct name) from own_outbox")
+
+    feed(conn)
+    assert len(names_after_maintenance()) == 6
+    conn.execute("select mdm.set_retention('public.own_outbox', '30 days')")
+    assert names_after_maintenance() == ["failed", "pending", "recent", "skipped"]
+    assert value(conn, "select count(*) from own_outbox") == 18
+
+    conn.execute("alter table own_outbox rename to renamed")
+    feed(conn, table="renamed")
+    assert value(conn, "select retention::text from mdm.table_retention() where table_name = 'public.renamed'") == (
+        "30 days"
+    )
+    conn.execute("alter table renamed drop created_at, drop dispatched_at")
+    with refused("MJ005", match="no outbox with dispatched_at"), conn.transaction():
+        conn.execute("select mdm._purge_table('public.renamed', 10)")
+    conn.execute("alter table old_job alter tenant_id drop not null, alter job_kind type text")
+    hand_back(conn)
+    assert retained(conn) == []
