@@ -82,6 +82,7 @@ $$;
 --   - The job still waits for a tenant limit that has since been removed, and has to be woken.
 --   - A rate, a shared limit or a cool-down may apply to the tenant. Jobs that wait for those are parked under the same
 --     name as jobs that wait for the tenant's concurrency limit.
+-- In a kind with a work_function, the tenant's limits apply to the work, so only the first case does.
 create or replace function mdm._tenant_max_running(p_kind mdm.aa_job_kind, p_tenant_id uuid, p_limited_by text)
 returns int
 language sql
@@ -89,11 +90,12 @@ stable
 parallel safe
 as $$
   select coalesce(
-    (p_kind.tenant_max_running ->> p_tenant_id::text)::int,
-    p_kind.max_running_per_tenant,
-    case
-      when mdm._limit_scope(p_limited_by) = 'tenant' or mdm._checks_tenant_buckets(p_kind) then mdm._unlimited()
-    end);
+    case when p_kind.work_function is null then coalesce(
+      (p_kind.tenant_max_running ->> p_tenant_id::text)::int,
+      p_kind.max_running_per_tenant,
+      case when mdm._checks_tenant_buckets(p_kind) then mdm._unlimited() end)
+    end,
+    case when mdm._limit_scope(p_limited_by) = 'tenant' then mdm._unlimited() end);
 $$;
 
 -- Returns how many of a tenant's jobs a limit lets run at once, or NULL for any number.

@@ -1,12 +1,57 @@
--- Returns up to 100 warnings about failing, paused or disabled endpoints and dead deliveries, taking turns.
--- Returns none while the kind is paused.
+-- Returns the tenants whose due deliveries a hold or a rate keeps back, with their number (up to 1,000 an endpoint).
+-- Nothing else shows such a backlog, because no job waits for each of its posts.
+create or replace function mdm._limited_backlogs()
+returns table (tenant_id uuid, is_held boolean, deliveries bigint)
+language plpgsql
+set enable_seqscan = off
+set enable_bitmapscan = off
+set jit = off
+as $$
+#variable_conflict use_column
+declare
+  c_max_count constant int := 1000;
+  c_now constant timestamptz := clock_timestamp();
+begin
+  return query
+  with endpoints as materialized (
+    select w.id, w.tenant_id, w.first_at
+    from mdm._open_endpoints(mdm.bound_tenants()) w
+    where w.enabled
+      and greatest(w.first_at, w.paused_until) <= c_now),
+  limits as materialized (select t.* from mdm._webhook_tokens(array(select w.tenant_id from endpoints w)) t),
+  backlogs as (
+    select w.tenant_id, min(l.tokens) as tokens, bool_or(l.ready_at = 'infinity') is true as is_held,
+      sum(d.deliveries)::bigint as deliveries
+    from endpoints w
+    left join limits l on l.tenant_id = w.tenant_id
+    cross join lateral (
+      select count(*) filter (where f.job_id is null) as deliveries
+      from (
+        select c.job_id
+        from mdm.aa_webhook_delivery c
+        where c.endpoint_id = w.id
+          and c.status in ('pending', 'failed')
+          and c.available_at between w.first_at and c_now
+        order by c.available_at
+        limit c_max_count) f) d
+    where l.tenant_id is not null or exists (select from limits k where k.tenant_id is null)
+    group by w.tenant_id)
+  select b.tenant_id, b.is_held, b.deliveries
+  from (select a.*, sum(a.deliveries) filter (where not a.is_held) over () as of_all_tenants from backlogs a) b
+  where b.deliveries > 0
+    and (b.deliveries > b.tokens or b.of_all_tenants > (select k.tokens from limits k where k.tenant_id is null));
+end
+$$;
+
+-- Returns up to 100 warnings about failing, paused or disabled endpoints and dead deliveries, taking turns, and up to
+-- 100 about held or paced tenants, the longest backlogs first. Returns none while the kind is paused.
 -- The dispatch job succeeds whatever the endpoints answer, so their failures need warnings of their own.
 -- mdm.job_warnings finds this function by its name.
 create or replace function mdm._outbox_dispatch_warnings()
 returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
 language sql
 as $$
-  select p.name, e.tenant_id, p.amount,
+  (select p.name, e.tenant_id, p.amount,
     -- Only the host, because the rest of a URL may hold a credential.
     format('%s of tenant %s: %s', substring(e.url from '://(?:[^/?#]*@)?([^/?#]*)'),
       coalesce(e.tenant_name, e.tenant_id::text), p.facts),
@@ -34,5 +79,18 @@ as $$
     and not exists (
       select from mdm.aa_job_kind k where k.job_kind = 'outbox_dispatch' and k.paused_until > clock_timestamp())
   order by row_number() over (partition by p.name order by e.endpoint_id), p.name
-  limit 100;
+  limit 100)
+  union all
+  (select case when b.is_held then 'held_deliveries' else 'paced_deliveries' end, b.tenant_id, b.deliveries,
+    format('%s waiting for tenant %s', b.deliveries,
+      coalesce((select t.name::text from mdm.aa_tenant t where t.id = b.tenant_id), b.tenant_id::text)),
+    concat(case
+      when b.is_held then 'A max_running or rate of 0 holds the tenant''s webhooks. Once the reason is gone, lift it'
+      else 'The tenant''s webhooks wait for a rate. If they fall too far behind, raise it'
+    end, ': see docs/built-in-jobs/webhooks.md#limit-or-hold-a-tenant.')
+  from mdm._limited_backlogs() b
+  where not exists (
+    select from mdm.aa_job_kind k where k.job_kind = 'outbox_dispatch' and k.paused_until > clock_timestamp())
+  order by b.is_held desc, b.deliveries desc, b.tenant_id
+  limit 100);
 $$;

@@ -13,7 +13,7 @@ begin
   if p_job_ids is not null then
     return 0;
   end if;
-  foreach v_part in array array['deliveries', 'orphans', 'events', 'compact', 'wake'] loop
+  foreach v_part in array array['deliveries', 'orphans', 'events', 'compact', 'jobs', 'wake'] loop
     begin
       case v_part
         when 'deliveries' then v_count := mdm.give_up_deliveries(c_limit);
@@ -23,6 +23,7 @@ begin
           select case when c.o_has_more then c_limit else c.o_deleted end
           into v_count
           from mdm._compact_events(c_limit) c;
+        when 'jobs' then v_count := mdm._drop_spare_dispatches(c_limit);
         else v_count := mdm.wake_outbox();
       end case;
       v_largest := greatest(v_largest, v_count);
@@ -37,6 +38,7 @@ $$;
 
 comment on function mdm.settle_outbox(bigint[]) is
   'Cleanup function of outbox_dispatch. Calls give_up_deliveries and wake_outbox, and deletes the events whose '
-  'retention has ended and the deliveries whose endpoint is gone, at most 500 rows each. Marks those of the next 1,000 '
+  'retention has ended, the deliveries whose endpoint is gone and the jobs that runners of some tenants have made '
+  'spare, at most 500 rows each. Marks those of the next 1,000 '
   'events as dispatched that have no open delivery left. Returns the largest of these numbers, or 500 if it should be '
   'called again.';

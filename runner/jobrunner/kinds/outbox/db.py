@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -47,6 +48,19 @@ def claim_webhooks(conn: psycopg.Connection[Any], job: Job, limit: int, per_endp
         (job.id, job.lease_no, limit, per_endpoint),
     )
     return cursor.fetchall()
+
+
+def report_cap(conn: psycopg.Connection[Any], wait_seconds: float) -> None:
+    """Tell the other calls of this transaction that the process has a cap, and when that allows the next post."""
+    conn.execute("select set_config('mdm.webhook_cap_seconds', %s, true)", (str(wait_seconds),))
+
+
+def get_wait_seconds(conn: psycopg.Connection[Any]) -> float:
+    """Return the time until the next token of a rate that this transaction's claim has found used up, or infinity."""
+    [(seconds,)] = conn.cursor(row_factory=tuple_row).execute(
+        "select current_setting('mdm.webhook_wait_seconds', true)"
+    )
+    return float(seconds or inf)
 
 
 def record_webhooks(conn: psycopg.Connection[Any], job: Job, results: Sequence[Posted]) -> list[Posted]:

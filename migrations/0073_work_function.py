@@ -1,0 +1,7 @@
+"""Kinds whose jobs work for many tenants."""
+
+from yoyo import step
+
+from jobrunner.schema import apply_migration
+
+steps = [step(apply_migration(__file__))]

@@ -1,0 +1,118 @@
+-- The rates and holds of webhooks. A job posts for many tenants, so they apply to its posts, retries included.
+
+-- Returns how many posts the whole kind (tenant_id is NULL) and each of these tenants may make, and from when they may
+-- make one. That is infinity for a tenant that is held, or whose rate is 0. No row means no limit.
+create or replace function mdm._webhook_tokens(p_tenant_ids uuid[])
+returns table (tenant_id uuid, tokens int, ready_at timestamptz)
+language plpgsql
+set jit = off
+as $$
+#variable_conflict use_column
+declare
+  c_tenant_ids constant uuid[] := array(select distinct unnest(p_tenant_ids));
+begin
+  if c_tenant_ids = '{}' then
+    return;
+  end if;
+  return query
+  select l.tenant_id, min(l.tokens), max(l.ready_at)
+  from (
+    select t.tenant_id, t.tokens, t.ready_at from mdm.get_tokens('outbox_dispatch', c_tenant_ids) t
+    union all
+    select t.id, 0, 'infinity'
+    from mdm.aa_job_kind k
+    left join mdm.aa_job_shared_limit s on s.name = k.shared_limit
+    cross join unnest(c_tenant_ids) t (id)
+    where k.job_kind = 'outbox_dispatch'
+      and '0' in (k.tenant_max_running ->> t.id::text, s.tenant_max_running ->> t.id::text)) l
+  group by l.tenant_id;
+end
+$$;
+
+-- Returns when the worker's own limit allows its next post, or NULL unless it has one.
+-- The worker says so for one transaction: see the comment on claim_webhooks.
+create or replace function mdm._webhook_cap_ready_at()
+returns timestamptz
+language sql
+as $$
+  select clock_timestamp() + nullif(current_setting('mdm.webhook_cap_seconds', true), '')::float8 * interval '1 second';
+$$;
+
+-- Locks the due deliveries of a search (see _scan_outbox) that the limits allow, and returns the first p_limit.
+-- tenant_id is NULL for a post that needs no token.
+--
+-- Normally the oldest come first. A limit for all tenants together would then go to the one with the longest backlog.
+-- So under such a limit the tenants take turns, in a random order because a claim may get a single token.
+create or replace function mdm._lock_allowed_deliveries(
+  p_job_id bigint,
+  p_limit int,
+  p_per_endpoint int,
+  p_endpoint_ids uuid[],
+  p_starts timestamptz[],
+  p_tenant_ids uuid[],
+  p_tokens jsonb)
+returns table (event_id bigint, endpoint_id uuid, tenant_id uuid, place bigint)
+language plpgsql
+set jit = off
+as $$
+#variable_conflict use_column
+declare
+  c_takes_turns constant boolean := p_tokens ? 'kind' or mdm._webhook_cap_ready_at() is not null;
+  c_limit constant int := least(p_limit, (p_tokens ->> 'kind')::int);
+begin
+  if p_tokens = '{}' and not c_takes_turns then
+    return query
+    select d.event_id, d.endpoint_id, null::uuid, row_number() over (order by d.available_at, d.event_id, d.endpoint_id)
+    from mdm._lock_due_deliveries(p_job_id, p_limit, p_per_endpoint, p_endpoint_ids, p_starts) d
+    order by 4
+    limit p_limit;
+    return;
+  end if;
+  return query
+  with groups as materialized (
+    select g.tenant_id, least(c_limit, (p_tokens ->> g.tenant_id::text)::int) as posts,
+      array_agg(u.id order by u.n) as endpoint_ids, array_agg(u.start_at order by u.n) as starts
+    from unnest(p_endpoint_ids, p_starts, p_tenant_ids) with ordinality u (id, start_at, tenant_id, n)
+    cross join lateral (select case when c_takes_turns or p_tokens ? u.tenant_id::text then u.tenant_id end) g (tenant_id)
+    where (p_tokens ->> u.tenant_id::text) is distinct from '0'
+    group by g.tenant_id
+    order by case when c_takes_turns then random() else min(u.n) end
+  ),
+  locked as materialized (
+    select g.tenant_id, d.event_ids, d.endpoint_ids, d.times
+    from groups g
+    cross join lateral (
+      select array_agg(f.event_id) as event_ids, array_agg(f.endpoint_id) as endpoint_ids,
+        array_agg(f.available_at) as times
+      from (
+        select l.*
+        from mdm._lock_due_deliveries(p_job_id, g.posts, p_per_endpoint, g.endpoint_ids, g.starts) l
+        order by l.available_at, l.event_id
+        limit g.posts) f) d
+    where d.event_ids is not null
+    limit c_limit
+  )
+  select d.event_id, d.endpoint_id, l.tenant_id,
+    row_number() over (order by case when c_takes_turns then d.turn end, d.available_at, d.event_id, d.endpoint_id)
+  from locked l
+  cross join unnest(l.event_ids, l.endpoint_ids, l.times) with ordinality d (event_id, endpoint_id, available_at, turn)
+  order by 4
+  limit c_limit;
+end
+$$;
+
+-- Returns the seconds until a rate allows the next post of one of these tenants, or NULL unless a rate has run out.
+create or replace function mdm._seconds_to_next_token(p_tenant_ids uuid[])
+returns float8
+language plpgsql
+as $$
+declare
+  v_ready_at timestamptz;
+begin
+  select coalesce(max(t.ready_at) filter (where t.tenant_id is null), min(t.ready_at))
+  into v_ready_at
+  from mdm._webhook_tokens(p_tenant_ids) t
+  where t.tokens = 0;
+  return case when isfinite(v_ready_at) then greatest(date_part('epoch', v_ready_at - clock_timestamp()), 0) end;
+end
+$$;
