@@ -68,7 +68,7 @@ def _button(check: Any) -> tuple[str, str]:
             return "Recover", "/runners"
         case "no connections" | "stuck handler" | "workers busy":
             return "Show runners", "/runners"
-        case "limit reached" | "rate limited" if check.tenant_id:
+        case "limit reached" | "rate limited" | "held deliveries" | "paced deliveries" if check.tenant_id:
             return "Show limits", link("/jobs", tenant=check.tenant_id, job_kind=name, status="pending")
         case "retrying":
             return "Show retries", link("/jobs", job_kind=name, status="pending", retrying=1, tenant=check.tenant_id)

@@ -20,10 +20,15 @@ begin
       and greatest(w.first_at, w.paused_until) <= c_now),
   limits as materialized (select t.* from mdm._webhook_tokens(array(select w.tenant_id from endpoints w)) t),
   backlogs as (
-    select w.tenant_id, min(l.tokens) as tokens, bool_or(l.ready_at = 'infinity') is true as is_held,
+    select w.tenant_id, min(w.tokens) as tokens, bool_or(w.ready_at = 'infinity') is true as is_held,
       sum(d.deliveries)::bigint as deliveries
-    from endpoints w
-    left join limits l on l.tenant_id = w.tenant_id
+    from (
+      select e.*, l.tokens, l.ready_at
+      from endpoints e
+      left join limits l on l.tenant_id = e.tenant_id
+      where l.tenant_id is not null
+        or exists (select from limits k where k.tenant_id is null)
+      offset 0) w
     cross join lateral (
       select count(*) filter (where f.job_id is null) as deliveries
       from (
@@ -34,7 +39,6 @@ begin
           and c.available_at between w.first_at and c_now
         order by c.available_at
         limit c_max_count) f) d
-    where l.tenant_id is not null or exists (select from limits k where k.tenant_id is null)
     group by w.tenant_id)
   select b.tenant_id, b.is_held, b.deliveries
   from (select a.*, sum(a.deliveries) filter (where not a.is_held) over () as of_all_tenants from backlogs a) b
