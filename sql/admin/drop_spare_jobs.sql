@@ -15,7 +15,8 @@ begin
   v_ids := array(
     select j.id
     from mdm.aa_job j
-    where j.job_kind = (select k.job_kind from mdm.aa_job_kind k where k.job_kind = p_job_kind and k.work_function <> '')
+    where j.job_kind = p_job_kind
+      and exists (select from mdm.aa_job_kind k where k.job_kind = p_job_kind and k.work_function is not null)
       and j.status = 'pending'
       and j.available_at <= c_now
       and j.tenant_id is null

@@ -2,7 +2,7 @@
 -- the kind applies those to the work, with get_tokens and take_tokens. Claims do two things for these kinds.
 --
 -- A worker of some tenants cannot claim a job without a tenant, even if that job has work for them. So its claims let
--- the kind enqueue one that it can claim. The other way round, each producer would have to find and notify such workers.
+-- the kind enqueue one that it can claim. Otherwise each producer would have to find and notify such workers.
 --
 -- When the work has to wait for a token, the kind enqueues a job for that time, with the payload {"waits_for": "rate"}.
 -- An empty claim reports that job like any other that waits for a rate, so the worker comes in time, and --drain waits.
@@ -34,7 +34,7 @@ end
 $$;
 
 -- Lets these kinds enqueue a job for a worker of some tenants.
--- A worker that keeps polling does this twice a second at most. Any other may take an empty claim as the end of its work.
+-- A worker that keeps polling does this twice a second at most. Any other may stop after an empty claim.
 create or replace function mdm._fetch_shared_work(
   p_worker_id text,
   p_kinds text[],
@@ -72,7 +72,7 @@ language plpgsql
 as $$
 declare
   c_most_jobs constant int := 100;
-  c_report constant jsonb := coalesce(nullif(current_setting('mdm.claim_rates', true), ''), '{}');
+  c_report constant jsonb := coalesce(nullif(current_setting('mdm.claim_rates', true), ''), '{}')::jsonb;
   v_added jsonb;
 begin
   select jsonb_object_agg(k.job_kind,

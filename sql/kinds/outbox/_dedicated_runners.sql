@@ -1,4 +1,4 @@
--- Runners of some tenants. They cannot claim the jobs that writers enqueue, which have no tenant, so they get their own.
+-- Runners of some tenants. They cannot claim the jobs that writers enqueue, which have no tenant, and get their own.
 
 -- Enqueues a job if these tenants (NULL = all) have due work and no due job, and returns 1 if it did.
 -- This is the kind's work_function.

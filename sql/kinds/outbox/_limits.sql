@@ -73,7 +73,8 @@ begin
     select g.tenant_id, least(c_limit, (p_tokens ->> g.tenant_id::text)::int) as posts,
       array_agg(u.id order by u.n) as endpoint_ids, array_agg(u.start_at order by u.n) as starts
     from unnest(p_endpoint_ids, p_starts, p_tenant_ids) with ordinality u (id, start_at, tenant_id, n)
-    cross join lateral (select case when c_takes_turns or p_tokens ? u.tenant_id::text then u.tenant_id end) g (tenant_id)
+    cross join lateral (
+      select case when c_takes_turns or p_tokens ? u.tenant_id::text then u.tenant_id end) g (tenant_id)
     where (p_tokens ->> u.tenant_id::text) is distinct from '0'
     group by g.tenant_id
     order by case when c_takes_turns then random() else min(u.n) end

@@ -91,8 +91,8 @@ begin
       and u.tenant_id <> all (v_held_ids);
   end if;
 
-  -- Each claim parses this, so it has only the first endpoints. The next search of everything finds the others. A tenant
-  -- with a rate needs few, and must not crowd out those of other tenants.
+  -- Each claim parses this, so it has only the first endpoints. The next search of everything finds the others.
+  -- A tenant with a rate needs few, and must not crowd out those of other tenants.
   if o_tokens = '{}' then
     select o_endpoint_ids as endpoint_ids, o_starts as starts, o_tenant_ids as tenant_ids into v_kept;
   else

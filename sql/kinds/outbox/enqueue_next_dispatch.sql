@@ -55,7 +55,8 @@ begin
     -- On conflict, update: if the clock was set back, that slot's job may already be done, or may be this one.
     perform mdm.enqueue_job('outbox_dispatch', v_next.payload,
       p_tenant_id => case when v_tenant_ids is not null then v_next.tenant_id end,
-      p_idempotency_key => 'at-' || v_next.slot, p_on_conflict => 'update', p_available_at => to_timestamp(v_next.slot));
+      p_idempotency_key => 'at-' || v_next.slot, p_on_conflict => 'update',
+      p_available_at => to_timestamp(v_next.slot));
     v_first_at := least(v_first_at, to_timestamp(v_next.slot));
   end loop;
   return v_first_at;
