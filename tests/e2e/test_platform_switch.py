@@ -160,7 +160,6 @@ def all_kinds_run(platform, key):
 def application_cannot_use_what_was_made_for_the_jobs(platform):
     for statement in (
         "delete from mdm.aa_audit_log",
-        "select from mdm.aa_email_suppression",
         "select from mdm.aa_webhook_delivery",
         "select from mdm.aa_outbox_event",
     ):
@@ -170,6 +169,7 @@ def application_cannot_use_what_was_made_for_the_jobs(platform):
         assert len(app.execute("select secret from mdm.aa_webhook_endpoint").fetchall()) == 1
         app.execute("select set_config('app.tenant_id', md5('Süd'), true)")
         assert app.execute("select secret from mdm.aa_webhook_endpoint").fetchall() == []
+        assert app.execute("select address from mdm.aa_email_suppression").fetchall() == []
 
 
 def platform_can_recreate_triggers_and_replace_its_functions(platform):

@@ -117,6 +117,7 @@ begin
         coalesce('and ' || c.effect, 'but belongs to ' || c.owner::regrole), '. Rename it',
         case when c.is_free then ', together with the code that uses it.'
           else ', or restore its owner if it is ours.' end),
+      'subject', jsonb_build_object('cause', 'name', 'name', c.name),
       -- Only as a comment, because the rename alone would break that code.
       'cure', case when c.is_free
         then array[format('-- alter %s %s rename to %I;', c.sort, c.identity, 'platform_' || c.name)] end,

@@ -20,6 +20,7 @@ begin
         -- The other remedies need a decision.
         'problem', concat(v_found.problem, '.',
           case when v_found.remedy not like 'create policy %' then ' Needs: ' || v_found.remedy end),
+        'subject', jsonb_build_object('cause', 'policy'),
         'finding', to_jsonb(v_found),
         'cure', case when v_found.remedy like 'create policy %' then array[v_found.remedy] end,
         'stops', case when v_entry ? 'kinds' then 'installation' else 'always' end))::text, true);

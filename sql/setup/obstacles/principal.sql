@@ -50,6 +50,7 @@ begin
       format('mdm.aa_principal refuses the principal "unknown", which stands for logins without one (%s). ', v_refusal),
       'Add a row with that name yourself',
       case when cardinality(v_columns) > 0 then ', with values of your choice: ' || v_insert else '.' end),
+    'subject', jsonb_build_object('cause', 'principal'),
     'cure', case when cardinality(v_columns) = 0 then array[v_insert] end,
     'stops', 'always'))::text, true);
 end

@@ -5,6 +5,9 @@ declare
   c_line constant text := chr(10);
   c_engine_is_new constant boolean := to_regprocedure('mdm.job_schema_version()') is null;
   c_kinds_are_new constant boolean := not current_setting('mdm.has_kinds')::boolean;
+  c_may_plan constant boolean := c_engine_is_new and current_setting('mdm.with_kinds')::boolean
+    and to_regclass('mdm.aa_job') is null and to_regclass('mdm.platform_aa_job') is null
+    and current_setting('mdm.platform')::jsonb @> '[{"table": "aa_tenant", "is_stand_in": false}]';
   v_stopping bigint;
   v_stops_kinds boolean;
   v_stops_engine boolean;
@@ -65,7 +68,9 @@ begin
   raise exception 'schema mdm has % % for mdm jobs:%', v_stopping,
     case v_stopping when 1 then 'obstacle' else 'obstacles' end, v_list || 'Nothing was changed'
     using errcode = 'object_not_in_prerequisite_state',
-      hint = concat('Remove the obstacles, and try again.', case when v_stops_kinds and c_kinds_are_new then concat(
+      hint = concat('Remove the obstacles, and try again.', case when c_may_plan then
+        ' `jobrunner migrate --plan` writes a migration for all of them: see docs/built-in-jobs/new-platform.md.' end,
+        case when v_stops_kinds and c_kinds_are_new then concat(
         ' The built-in kinds are installed all or none. Meanwhile, `jobrunner migrate --engine` (psql: -f '
         'sql/engine.sql) installs the engine alone',
         case when v_stops_engine then ', once its own obstacles are gone' end, '.') end);

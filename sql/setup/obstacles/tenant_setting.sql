@@ -77,6 +77,8 @@ begin
   perform set_config('mdm.obstacles', (current_setting('mdm.obstacles')::jsonb || jsonb_build_object(
     'kinds', null,
     'problem', v_problem,
+    'subject', jsonb_build_object('cause', 'tenant setting',
+      'setting', case when cardinality(v_settings) = 1 then v_settings[1] end),
     'cure', case when v_cure is not null then array[v_cure] end,
     'stops', 'always'))::text, true);
 end

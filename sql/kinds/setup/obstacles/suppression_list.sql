@@ -16,6 +16,7 @@ begin
     'problem', 'mdm.aa_email_suppression is missing, so addresses that the platform has blocked would get mail. Create '
       'it as a view of your list: see "Connect a table with another name" in the manual. Only if you have no such '
       'list, create the table below.',
+    'subject', jsonb_build_object('cause', 'suppression list'),
     'cure', array_remove(array[
       format('-- create table mdm.aa_email_suppression (id bigint generated always as identity primary key, '
         'tenant_id uuid%s, address text not null, reason text not null default '''', '

@@ -1,0 +1,110 @@
+"""Search vectors, imports and scans on the platform's own tables."""
+
+import re
+from typing import Final
+
+from jobrunner.db.plan.catalog import Table
+from jobrunner.db.plan.draft import Draft, Part
+from jobrunner.db.plan.routines import search_path_for
+
+ENTITIES: Final = "ddm_entity"
+VECTOR_FUNCTION: Final = "mdm.entity_vector_for_jobs"
+# A row trigger that every update fires. The definition of any other has OF, WHEN or STATEMENT.
+ON_EVERY_UPDATE: Final = re.compile(
+    r"CREATE TRIGGER .+? (?P<time>BEFORE|AFTER) (?:(?P<others>[A-Z ]+) OR )?UPDATE ON \S+"
+    r" FOR EACH ROW (?P<call>EXECUTE .+)"
+)
+IS_EDIT: Final = "to_jsonb(old) - 'search_vector' is distinct from to_jsonb(new) - 'search_vector'"
+# Its grantees also get whatever a later release's trigger calls.
+WRITER_FUNCTIONS: Final = (
+    "mdm._entity_search_vector, mdm._search_vector, mdm._default_search_vector, mdm._truncated_search_vector,"
+    " mdm.searchable_keys_for_writer"
+)
+
+
+def keep_reindex_out_of_triggers(draft: Draft) -> None:
+    """Stop the platform's triggers from taking a new search vector for an edit."""
+    table = draft.table(ENTITIES)
+    if table is None:
+        return
+    for trigger in [each for each in draft.catalog.triggers if each.table == ENTITIES]:
+        parts = ON_EVERY_UPDATE.fullmatch(trigger.definition)
+        if parts is None or trigger.routine not in draft.catalog.routines:
+            continue
+        name, time = draft.quoted(trigger.name), parts["time"].lower()
+        on_rows = f"on {table.sql} for each row"
+        call = parts["call"].replace("EXECUTE FUNCTION", "execute function", 1)
+        statements = []
+        if parts["others"]:  # their condition could not use OLD and NEW
+            statements.append(f"create or replace trigger {name} {time} {parts['others'].lower()} {on_rows}\n{call};")
+            name = draft.quoted(f"{trigger.name}_update")
+        condition = IS_EDIT
+        if time == "before" and any(column.is_generated and column.default for column in table.columns.values()):
+            condition = "old.search_vector is not distinct from new.search_vector"  # NEW as a whole is not allowed
+        statements.append(f"create or replace trigger {name} {time} update {on_rows}\nwhen ({condition})\n{call};")
+        note = f"Your trigger {trigger.name} on {ENTITIES} skips updates that change nothing but the search vector."
+        draft.propose(*statements, note=note)
+
+
+def choose_vectors(draft: Draft) -> None:
+    """Let a reindex compute what the platform's trigger does, or else add our trigger."""
+    table = draft.table(ENTITIES)
+    if table is None or "search_vector" not in table.columns:
+        return
+    triggers = [each for each in draft.catalog.triggers if each.table == ENTITIES]
+    routines = [draft.catalog.routines.get(each.routine) for each in triggers]
+    sources = "\n".join(dict.fromkeys(routine.source for routine in routines if routine))
+    formulas = set(re.findall(r"(?is)\bnew\.search_vector\s*:?=\s*(.+?);", sources))
+    has_own = any("search_vector" in each.definition.partition("EXECUTE")[2] for each in triggers)
+    our_trigger = (
+        f"create trigger ddm_entity_search_vector before insert or update on {table.sql}"
+        " for each row execute function mdm._set_search_vector('if changed');",
+        f"grant execute on function {WRITER_FUNCTIONS} to {draft.owner};",
+    )
+    register = f"perform mdm.set_search_vector_function('{VECTOR_FUNCTION}');"
+    if len(formulas) == 1:
+        note = f"You compute search vectors yourself. A reindex calls {VECTOR_FUNCTION}, which must give the same."
+        draft.propose(*_vector_function(draft, table, formulas.pop()), note=note)
+        draft.propose(register, part=Part.CONNECT)
+    elif formulas or has_own or draft.value(f"select true from {table.sql} where search_vector is not null limit 1"):
+        draft.ask(
+            "You compute search vectors yourself. Give a reindex your formula, or leave them to our trigger.",
+            "-- Either your formula, in which new is the entity:",
+            *_vector_function(draft, table, "<formula>"),
+            f"alter function {VECTOR_FUNCTION} owner to {draft.owner};",
+            register,
+            "-- Or our trigger. Then drop any of yours, and reindex:",
+            *our_trigger,
+            part=Part.CONNECT,
+        )
+    else:
+        note = f"Our trigger computes {ENTITIES}.search_vector from the searchable attributes. Your code must not."
+        draft.propose(*our_trigger, note=note, part=Part.CONNECT)
+
+
+def explain_imports(draft: Draft) -> None:
+    """Say when an import on the platform's own table starts."""
+    if table := draft.table("aa_import"):
+        draft.propose(note=f"An import starts when its status in {table.name} is pending. Stage its rows by then.")
+
+
+def ask_when_to_scan(draft: Draft) -> None:
+    """Only the platform's code shows whether an attachment's content exists when its row is inserted."""
+    if table := draft.table("ddm_attachment"):
+        draft.ask(
+            "Does an attachment's row exist before its upload is committed? If not, it is scanned at its insert, and"
+            " you need no statement. If it does, use both, and let your commit set virus_scan_status to pending.",
+            "alter type mdm.virus_scan_status add value if not exists 'uploading';",
+            # The cast puts off the use of the new label until it is committed.
+            f"alter table {table.sql} alter virus_scan_status set default 'uploading'::text::mdm.virus_scan_status;",
+        )
+
+
+def _vector_function(draft: Draft, table: Table, formula: str) -> tuple[str, str]:
+    """Its body is in quotes, because a bound one would keep the platform from altering the table."""
+    path = search_path_for(draft, formula) or "mdm, pg_temp"
+    return (
+        f"create function {VECTOR_FUNCTION}(new {table.sql}, searchable_keys text[]) returns tsvector"
+        f" language sql stable set search_path = {path} as $vector$ select {formula} $vector$;",
+        f"grant execute on function {VECTOR_FUNCTION} to mdm_owner;",
+    )

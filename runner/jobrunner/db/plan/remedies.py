@@ -1,0 +1,94 @@
+"""A step for each obstacle of the installer's report. sql/setup/obstacles/survey.sql describes an obstacle's keys."""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from jobrunner.db.plan import columns, values
+from jobrunner.db.plan.draft import Draft, Rename
+
+type Obstacle = Mapping[str, Any]
+
+# Removing one obstacle can remove or uncover those with a later cause. Causes that are not listed come last.
+ORDER: Final = ("name", "type", "missing", "null", "unfilled", "choice")
+
+
+def turn_of(draft: Draft, obstacle: Obstacle) -> int:
+    """Return when to remove an obstacle."""
+    subject = obstacle.get("subject") or {}
+    cause = subject.get("cause")
+    if cause == "missing" and (subject["table"], subject["column"]) in draft.ambiguous:
+        cause = "choice"  # so that earlier steps can name the columns that the reader may rename
+    return ORDER.index(cause) if cause in ORDER else len(ORDER)
+
+
+def remove(draft: Draft, obstacle: Obstacle) -> None:
+    """Add the step that removes an obstacle, or an open decision."""
+    subject = obstacle.get("subject") or {}
+    cure = obstacle.get("cure") or []
+    table = draft.table(subject.get("table", ""))
+    match subject.get("cause"):
+        case "principal" | "filled by a trigger":
+            pass  # values.add_principals adds the principal
+        case "name" if cure:
+            name = subject["name"]
+            note = f"{name} becomes platform_{name}, because we need its name. Your code must use the new name."
+            draft.rename(cure[0].removeprefix("-- "), Rename(name, f"platform_{name}"), note)
+        case "missing" if table and not cure:
+            columns.add_column(draft, table, draft.contract.needs(table.name)[subject["column"]])
+        case "type" if table and not cure:
+            columns.change_type(draft, table, draft.contract.needs(table.name)[subject["column"]])
+        case "null" if table:
+            values.allow_null(draft, table, table.columns[subject["column"]])
+        case "unfilled" if table:
+            values.fill_column(draft, table, table.columns[subject["column"]])
+        case "tenant setting" if subject["setting"]:
+            note = f"A session's tenant is in the setting {subject['setting']}. Each enqueue must be for that tenant."
+            draft.propose(*cure, note=note)
+        case "suppression list":
+            _ask_for_suppression_list(draft, cure)
+        case "policy" if not cure:
+            draft.ask(obstacle["problem"], _policy(obstacle["finding"]))
+        case _ if cure and not any(statement.startswith("--") for statement in cure):
+            for statement in cure:
+                apply_cure(draft, statement)
+        case _ if obstacle["stops"] == "never":
+            draft.propose(note=obstacle["problem"])
+        case _:
+            draft.ask(obstacle["problem"], *(statement.removeprefix("-- ") for statement in cure))
+
+
+def apply_cure(draft: Draft, statement: str) -> None:
+    """Add a statement of the report, once. An index is built in the file's transaction, and not in the rehearsal."""
+    statement = statement.replace(" index concurrently ", " index ", 1)
+    if any(statement in step.statements for step in draft.steps):
+        return
+    if re.match(r"(create (unique )?index|analyze) ", statement):
+        draft.add(statement)
+    else:
+        draft.propose(statement)
+
+
+def _policy(finding: Mapping[str, str]) -> str:
+    """Spell out the statement that the report withholds, because it shows a role of the platform every row."""
+    if hidden := re.fullmatch(r"row-level security hides rows of (.+) from (.+)", finding["problem"]):
+        return f"create policy mdm_jobs on {hidden[1]} to {hidden[2]} using (true);"
+    return finding["remedy"]
+
+
+def _ask_for_suppression_list(draft: Draft, create_table: list[str]) -> None:
+    name = "mdm.aa_email_suppression"
+    policy = "create policy mdm_jobs on {} to mdm_owner using (true);"
+    key = draft.value("select format(current_setting('mdm.suppression_key'), '<column>')")
+    secured = any(table.has_row_security for table in draft.catalog.tables.values())
+    draft.ask(
+        "Which addresses must get no mail? Show us your list in a view, or create an empty list if you have none.",
+        "-- Either your list:",
+        f"create view {name} with (security_invoker) as select tenant_id, <column> as address from mdm.<table>;",
+        "grant select on mdm.<table> to mdm_owner;",
+        *([policy.format("mdm.<table>")] if secured else []),
+        f"create index on mdm.<table> ({key});",
+        "-- Or a new one:",
+        *(statement.removeprefix("-- ") for statement in create_table),
+        *([f"alter table {name} enable row level security;", policy.format(name)] if secured else []),
+    )

@@ -1,0 +1,103 @@
+"""The roles, the logins and their grants."""
+
+from collections import Counter
+from typing import Final
+
+from jobrunner.db.plan.catalog import Catalog, Connection, Contract
+from jobrunner.db.plan.draft import Draft, Part, listed, literal
+from jobrunner.db.plan.values import RUNNER
+from jobrunner.db.queries.bookkeeping import scalar
+from jobrunner.errors import SchemaError
+
+PAGE: Final = "docs/built-in-jobs/new-platform.md"
+INDEXER: Final = "indexer"
+UPLOAD_FUNCTIONS: Final = (
+    "mdm.import_attributes, mdm.create_import, mdm.check_import, mdm.submit_import,\n"
+    "  mdm.import_progress, mdm.import_rejects"
+)
+
+
+def find_owner(conn: Connection, catalog: Catalog, contract: Contract) -> str:
+    """Return the role that owns most of the platform's tables. Raises SchemaError if this login cannot install."""
+    owners = Counter(table.owner for name, table in catalog.tables.items() if name in contract.tables)
+    [(owner, _)] = owners.most_common(1)
+    schema_owner = scalar(conn, "select nspowner::regrole::text from pg_namespace where nspname = 'mdm'")
+    needed = list(dict.fromkeys([*owners, schema_owner]))
+    is_separate = """
+        select r.rolsuper or bool_and(o.oid <> r.oid and pg_has_role(o.oid, 'usage'))
+        from pg_roles r, unnest(%s::regrole[]) o (oid)
+        where r.rolname = current_user
+        group by r.rolsuper"""
+    if not scalar(conn, is_separate, (needed,)):
+        raise SchemaError(
+            f"the installer must be a login of its own, with CREATEROLE, that is a member of {' and '.join(needed)}:"
+            f" see {PAGE}#write-the-file"
+        )
+    return owner
+
+
+def lock_tables(draft: Draft) -> None:
+    """Take all the locks of the rehearsal at once, so that it cannot deadlock with the application."""
+    query = """
+        select string_agg(oid::regclass::text, ', ')
+        from pg_class
+        where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p') and pg_has_role(relowner, 'usage')"""
+    [(mine,)] = draft.rows(query)
+    if mine:
+        draft.conn.execute("call pg_temp.run_with_retries(%s)", (f"lock table {mine}",))
+
+
+def create_roles(draft: Draft) -> None:
+    """Create the roles that the platform's part names, and the runners' logins."""
+    draft.propose(_create_role("mdm_owner"), part=Part.ROLES)
+    draft.propose(
+        _create_role(RUNNER, " login"),
+        _create_role(INDEXER, " login"),
+        note=f"The logins {RUNNER} and {INDEXER} run the jobs of all tenants, and build indexes. They are created"
+        " without a password. If you use these names for something else, change them throughout.",
+        part=Part.ROLES,
+    )
+    draft.propose(f"grant mdm_worker to {RUNNER};", f"grant mdm_indexer to {INDEXER};", part=Part.CONNECT)
+
+
+def give_entities_an_owner(draft: Draft) -> None:
+    """The indexer gets all privileges of the owner of the entities, so that role must own nothing else."""
+    table = draft.table("ddm_entity")
+    if table is None:
+        return
+    role = table.owner
+    if role == draft.owner or any(each.owner == role for each in draft.catalog.tables.values() if each is not table):
+        role = draft.quoted(f"{table.owner.strip('"')}_entities")
+        draft.propose(
+            _create_role(role),
+            f"grant {role} to {table.owner};",
+            f"grant usage, create on schema mdm to {role};",
+            part=Part.ROLES,
+        )
+        note = f"{table.name} now belongs to {role}, so that the indexer owns nothing else. {table.owner} is a member."
+        draft.propose(f"alter table {table.sql} owner to {role};", note=note)
+    draft.propose(f"grant {role} to mdm_indexer;", part=Part.CONNECT)
+
+
+def admit_application(draft: Draft) -> None:
+    """Let the roles that write the platform's tables enqueue jobs and upload imports."""
+    tables = [table for name, table in draft.catalog.tables.items() if name in draft.contract.tables]
+    writers = sorted({role for table in tables for role in table.writers} - {draft.owner, "mdm_owner"})
+    names = listed(writers) or "<your application's login>"
+    statements = [f"grant mdm_producer to {names};", f"grant execute on function {UPLOAD_FUNCTIONS} to {names};"]
+    statements += [
+        f"grant select, insert, update on mdm.{name} to {names};"
+        for name in ("aa_import", "aa_import_row")
+        if name not in draft.catalog.tables
+    ]
+    statements.append("perform mdm.admit_schema_owner();")  # which depends on who the application is
+    if writers:
+        note = f"Your application is {names}. It may enqueue jobs, and upload imports."
+        draft.propose(*statements, note=note, part=Part.CONNECT)
+    else:
+        draft.ask("Which login may enqueue jobs, and upload imports?", *statements, part=Part.CONNECT)
+
+
+def _create_role(name: str, options: str = "") -> str:
+    """Roles belong to the server, where another database may have run the file before."""
+    return f"do $$ begin if to_regrole({literal(name)}) is null then create role {name}{options}; end if; end $$;"

@@ -1,0 +1,129 @@
+"""Connects the platform's outbox and its webhook subscriptions."""
+
+from dataclasses import replace
+from typing import Final
+
+from jobrunner.db.plan.catalog import Column, Need, Table
+from jobrunner.db.plan.columns import add_labels
+from jobrunner.db.plan.draft import Draft, Part, Rename, listed, literal
+from jobrunner.db.plan.renames import candidates, find_table, match_columns
+from jobrunner.db.plan.routines import open_to_jobs
+
+OUTBOX: Final = "aa_outbox_event"
+ENDPOINTS: Final = "aa_webhook_endpoint"
+STATUSES: Final = ("pending", "dispatched", "failed")
+CONTENT: Final = (Need("event_type", "text"), Need("payload", "jsonb"))
+BASE64_SECRET: Final = (
+    "case when starts_with({0}, 'whsec_') then {0}\n"
+    "    else 'whsec_' || translate(encode(convert_to({0}, 'UTF8'), 'base64'), chr(10), '') end"
+)
+
+
+def set_outbox_aside(draft: Draft) -> None:
+    """Free the name of an outbox that does not fit the contract, and note which table is to feed ours."""
+    table = draft.table(OUTBOX)
+    if table is None:
+        found = [each for each in draft.other_tables() if _is_outbox(each)]
+        draft.outbox = found[0].name if len(found) == 1 and OUTBOX not in draft.catalog.tables else None
+        return
+    needs = draft.contract.needs(OUTBOX).values()
+    if all(need.name in table.columns and need.accepts(table.columns[need.name]) for need in needs):
+        draft.propose(note=f"Our retention deletes the dispatched events of {OUTBOX}.")
+        return
+    for name in filter(draft.table, (OUTBOX, "aa_webhook_delivery")):
+        aside = name.replace("aa_", "platform_", 1)
+        note = f"Table {name} becomes {aside}, and we create our own. Your code must use the new name."
+        if draft.rename(f"alter table mdm.{name} rename to {aside};", Rename(name, aside), note) and name == OUTBOX:
+            draft.outbox = aside
+
+
+def feed_outbox(draft: Draft) -> None:
+    """Let the platform's outbox feed ours."""
+    table = draft.table(draft.outbox or "")
+    if table is None:
+        return
+    if "status" not in table.columns:
+        draft.ask(
+            f"We post the events of {table.name} whose status is pending. Add that column, or rename yours.",
+            f"alter table {table.sql} add column status text not null default 'dispatched';",
+            f"alter table {table.sql} alter status set default 'pending';",
+        )
+    else:
+        add_labels(draft, table.columns["status"].type, list(STATUSES))
+    values = _event_values(table)
+    call = f"perform mdm.feed_outbox({literal(table.sql)}, $${listed(values)}$$);"
+    note = f"We post the pending events of {table.name}, with this type, object type, object ID and payload: "
+    if any(value.startswith("<") for value in values):
+        draft.ask(f"{note}{listed(values)}. Name the missing columns.", call, part=Part.CONNECT)
+    else:
+        draft.propose(call, note=f"{note}{listed(values)}.", part=Part.CONNECT)
+
+
+def connect_endpoints(draft: Draft) -> None:
+    """Show the platform's subscriptions as our endpoints. A view can also convert their secrets."""
+    if draft.table(ENDPOINTS):
+        draft.propose(note=f"Each secret in {ENDPOINTS} must be whsec_ and a key in base64, or its deliveries fail.")
+    table = find_table(draft, ENDPOINTS)
+    if table is None:
+        return
+    needs = draft.contract.needs(ENDPOINTS)
+    found = match_columns(table, needs) | table.columns
+    for need in needs.values():
+        if need.name not in found and not need.is_ours and (column := _only(candidates(table, need, needs))):
+            found[need.name] = column
+    additions = {"enabled": "boolean not null default true", "failures": "int not null default 0"}
+    additions |= {"paused_until": "timestamptz"}
+    values = {name: found[name].sql if name in found else name if name in additions else f"<{name}>" for name in needs}
+    if "event_types" not in found:
+        values["event_types"] = "null::text[]"
+    if "secret" in found and found["secret"].family == "S":
+        values["secret"] = BASE64_SECRET.format(values["secret"])
+    columns = ",\n  ".join(name if value == name else f"{value} as {name}" for name, value in values.items())
+    is_live = "\nwhere deleted_at is null" if "deleted_at" in table.columns else ""
+    updated = listed(values[name] for name in draft.contract.values(ENDPOINTS, "update"))
+    draft.propose(
+        *(
+            f"alter table {table.sql} add column {name} {kind};"
+            for name, kind in additions.items()
+            if name not in found
+        ),
+        f"create view mdm.{ENDPOINTS} with (security_invoker) as\nselect {columns}\nfrom {table.sql}{is_live};",
+        *open_to_jobs(draft, table, f"select, update ({updated})"),
+        note=f"We post to the endpoints in {table.name}, sign with their secrets, which must not be encrypted, and"
+        f" switch off {values['enabled']} for one that is gone.",
+    )
+
+
+def _is_outbox(table: Table) -> bool:
+    status = table.columns.get("status")
+    return status is not None and set(STATUSES[:2]) <= set(status.labels) and "tenant_id" in table.columns
+
+
+def _event_values(table: Table) -> list[str]:
+    """Return the event's type, object type, object ID and payload. The object is optional."""
+    columns = {
+        name: column
+        for name, column in table.columns.items()
+        if name not in ("id", "tenant_id", "status") and column.references != "aa_principal"
+    }
+    # Two columns such as aggregate_type and aggregate_id name the object.
+    stems = [name.removesuffix("_type") for name in columns if name.endswith("_type") and name != "event_type"]
+    stems = [stem for stem in stems if f"{stem}_id" in columns]
+    found = {f"object_{end}": columns.pop(f"{stems[0]}_{end}") for end in ("type", "id") if len(stems) == 1}
+    found |= match_columns(replace(table, columns=columns), {need.name: need for need in CONTENT}) | columns
+    others = [column for column in columns.values() if column is not found.get("event_type")]
+    ids = [column for column in others if column.name.endswith("_id") and column.family == "uuid"]
+    guesses = {
+        "event_type": ([], "<event_type>"),
+        "object_type": ([each for each in others if each.name.endswith("_type")], "'entity'"),
+        "object_id": ([each for each in ids if each.references] or ids, "null::text"),
+        "payload": ([each for each in others if each.family == "json"], "<payload>"),
+    }
+    return [
+        column.sql if (column := found.get(name) or _only(possible)) else otherwise
+        for name, (possible, otherwise) in guesses.items()
+    ]
+
+
+def _only(columns: list[Column]) -> Column | None:
+    return columns[0] if len(columns) == 1 else None

@@ -1,0 +1,345 @@
+"""`jobrunner migrate --plan` and its page, on platforms that have no queue."""
+
+import re
+import subprocess
+
+import psycopg
+import pytest
+
+from devkit.demo.clamd import MARKER
+from devkit.demo.hooks import SECRET
+from doclogins import INSTALLER
+from hostplatform.database import NORD, CommandError, running_platform
+from hostplatform.manual import PAGES, recipes, sections
+from hostplatform.owner import grant_on_all_tables
+from jobrunner import schema
+from jobrunner.kinds import HANDLERS
+from runnerkit import run
+
+PAGE = PAGES / "new-platform.md"
+CREATE_INSTALLER, WRITE = sections(PAGE, "Write the file")
+CONFIRMATION = r"(?m)^do .*review the renames and decisions.*\n"
+SCAN_DECISION = "Does an attachment's row exist"
+IMPORT_BY_THE_CLERK = f"""
+    insert into aa_import (id, tenant_id, entity_type_id, file_name, uploaded_by)
+    values (md5('upload')::uuid, {NORD}, md5('city')::uuid, 'more.csv', md5('clerk')::uuid);
+    insert into aa_import_row (import_id, row_no, entity_key, attributes)
+    values (md5('upload')::uuid, 1, 'ulm', '{{"name": "Ulm"}}'), (md5('upload')::uuid, 2, 'xxx', '{{"name": "?"}}');
+    update aa_import set status = 'pending' where id = md5('upload')::uuid"""
+
+
+class File:
+    """The generated file, with a count of the statements that its reader writes, changes or deletes."""
+
+    def __init__(self, platform):
+        platform.follow([WRITE])
+        self.path = platform.folder / "mdm_jobs.sql"
+        self.text = self.path.read_text(encoding="utf-8")
+        self.edits = 0
+
+    def listed(self, title):
+        """Return the entries of one part of the list at the top."""
+        [part] = re.findall(rf"(?m)^-- {title}.*:\n((?:--.*\n)+)", self.text)
+        return re.findall(r"(?m)^-- \d+\. (.*)", part.replace("\n--    ", " "))
+
+    def renames(self):
+        return dict(re.search(r"(\S+) becomes (\w+)", each).groups() for each in self.listed("Renames"))
+
+    def confirm(self):
+        self._edit(CONFIRMATION, "", 1)
+
+    def decide(self, question, choose="", **blanks):
+        """Settle an open decision by uncommenting the examples that match `choose`, and filling in their blanks."""
+        number = re.search(rf"(?m)^-- (\d+)\. .*{re.escape(question)}", self.text)[1]
+        stop = rf"(?m)^ *do .*decision {number} is open.*\n((?: *-- .*\n)*)"
+        examples = re.findall(r"(?m)^ *-- (\w.*;)$", re.search(stop, self.text)[1])
+        chosen = [each for each in examples if choose and re.search(choose, each)]
+        statements = re.sub(r"<(\w+)>", lambda blank: blanks[blank[1]], "\n".join(chosen))
+        self._edit(stop, lambda _: statements + "\n", 1 + len(chosen))
+
+    def _edit(self, pattern, replacement, statements):
+        self.text, count = re.subn(pattern, replacement, self.text)
+        assert count == 1
+        self.edits += statements
+        self.path.write_text(self.text, encoding="utf-8")
+
+
+@pytest.fixture
+def platform(tmp_path):
+    """The platform with the queue and the tenant policies of schema.sql."""
+    with running_platform(tmp_path) as platform:
+        platform.follow([CREATE_INSTALLER])
+        yield platform
+
+
+@pytest.fixture
+def young(platform):
+    platform.conn.execute("""
+        drop schema mdm cascade;
+        create schema mdm authorization platform;
+        alter role platform_app set search_path = mdm""")
+    platform.load("young.sql")
+    consumer = f"insert into mdm.aa_consumer (tenant_id, callback_url, signing_secret) values ({NORD}, %s, %s)"
+    platform.conn.execute(consumer, [platform.consumer.url(), SECRET])
+    return platform
+
+
+def drop_queue(platform):
+    platform.execute(platform.dsn("platform"), "drop table mdm.aa_job cascade")
+
+
+def install(platform):
+    platform.follow(sections(PAGE, "Run it")[:1])
+    platform.conn.execute("create role ops login in role mdm_admin, mdm_monitor")
+    platform.set_passwords()
+
+
+def all_kinds_have_their_effect(platform, *requests):
+    """The requests add an event of the type `new` and two attachments, which differs between platforms."""
+    (platform.folder / "cities.csv").write_text("code,name,population\nham,Hamburg,1900000\nkie,Kiel,\n")
+    arguments = ("import", str(platform.folder / "cities.csv"), "--tenant", "Nord", "--type", "city", "--key", "code")
+    code, _, log = run(platform.app_dsn(), *arguments)
+    assert code == 0, log
+    platform.execute(
+        platform.app_dsn(),
+        f"select mdm.send_email({NORD}, '{{blocked@example.org, bob@example.org, eve@example.org}}', 'new', 'Hallo')",
+        f"select mdm.request_reindex({NORD})",
+        f"select mdm.enqueue_job('cleanup_jobs', p_tenant_id => {NORD})",
+        "update mdm.ddm_entity_type_attribute set sortable = true where attribute_key = 'population'",
+        "update mdm.ddm_entity_type set is_external_source_target = true where deleted_at is null",
+        *requests,
+    )
+    platform.drain()
+    column = platform.column
+    assert platform.unfinished() == []
+    assert set(column("select job_kind from mdm.aa_job")) == set(HANDLERS)
+    assert set(platform.box.addressees) == {"bob@example.org", "eve@example.org"}
+    assert "new" in [each.body["type"] for each in platform.consumer.received]
+    assert column("select status from mdm.platform_outbox_event where status = 'pending'") == []
+    scanned = "select virus_scan_status::text from mdm.ddm_attachment where scanned_at is not null order by 1"
+    assert column(scanned) == ["clean", "infected"]
+    assert column("select rows_imported from mdm.aa_import") == [2]
+    found = "select entity_key from mdm.ddm_entity where search_vector @@ 'hamburg | berlin' order by 1"
+    assert column(found) == ["ber", "ham"]
+    assert column("select index_status::text from mdm.ddm_entity_type_attribute where sortable") == ["active"]
+    assert set(column("select gin_index_status::text from mdm.ddm_entity_type where deleted_at is null")) == {"active"}
+    actors = """select p.name from mdm.aa_audit_log join mdm.aa_principal p on p.id = actor_principal_id
+        where session_role = 'runner'"""
+    assert set(column(actors)) == {"job runner"}
+    platform.assert_healthy()
+
+
+def admin_endpoint_replays_and_discards(platform):
+    platform.follow(sections(PAGE, "Add an admin endpoint"))
+    schema.migrate(platform.dsn(INSTALLER))
+    typo = f"""select mdm.enqueue_job('reindex', '{{"entity_type": "ctiy"}}', {NORD})"""
+    platform.execute(platform.app_dsn(), typo)
+    for action in "replay", "discard":
+        platform.drain("reindex")
+        with psycopg.connect(platform.app_dsn()) as app:
+            [(job_id, *_)] = app.execute("select * from mdm.v_job_dlq")
+            app.execute(f"select mdm.{action}_job(%s, 'a typo', md5('clerk')::uuid)", [job_id])
+    actions = "select action::text from mdm.aa_audit_log where actor_principal_id = md5('clerk')::uuid order by 1"
+    assert platform.column(actions) == ["job_discard", "job_replay"]
+
+
+def test_platform_with_its_own_names_runs_all_kinds_after_one_file_and_a_few_edits(young):
+    before = young.schema_dump(), young.contents(), young.column("select rolname from pg_roles")
+    file = File(young)
+    assert (young.schema_dump(), young.contents(), young.column("select rolname from pg_roles")) == before
+    assert file.renames() == {
+        "aa_outbox_event": "platform_outbox_event",
+        "aa_upload": "aa_import",
+        "scan_state": "virus_scan_status",
+        "aa_principal.subject": "name",
+        "aa_audit_log.actor_id": "actor_principal_id",
+        "aa_audit_log.resource": "object_type",
+        "aa_email_log.to_address": "recipient",
+        "aa_email_suppression.mailbox": "address",
+        "ddm_entity_type.slug": "type_key",
+        "ddm_entity_type_attribute.slug": "attribute_key",
+        "ddm_entity_type_attribute.is_required": "required",
+        "ddm_entity.number": "entity_key",
+        "ddm_attachment.object_key": "storage_key",
+        "aa_import_row.upload_id": "import_id",
+        "aa_import_row.line": "row_no",
+        "aa_import_row.number": "entity_key",
+        "aa_import_row.cells": "attributes",
+    }
+
+    assert "$$topic, 'entity', entity_id, body$$" in file.text
+
+    # Unless it is told to stop, psql goes on after an error.
+    file.decide(SCAN_DECISION, "uploading")
+    refused = subprocess.run(
+        [young.server.server.bin / "psql", young.dsn(INSTALLER), "-f", file.path], capture_output=True, text=True
+    )
+    assert "review the renames and decisions at the top of this file" in refused.stderr
+    assert (young.schema_dump(), young.contents(), young.column("select rolname from pg_roles")) == before
+
+    file.confirm()
+    install(young)
+    by_hand = file.edits + len(["the installer", "the runner's password", "the indexer's password"])
+    assert by_hand <= 8
+    assert len(PAGE.read_text(encoding="utf-8").split()) + len(file.text.partition("\nbegin;")[0].split()) <= 3000
+
+    (young.folder / "acme").mkdir()
+    (young.folder / "acme/4711.txt").write_bytes(b"good")
+    young.execute(
+        young.app_dsn(),
+        f"""insert into ddm_attachment (entity_id, file_name, storage_key, size_bytes)
+            select e.id, 'a file', u.*
+            from ddm_entity e, (values ('acme/4711.txt', null), ('bad', {len(MARKER)}), ('abandoned', 1)) u""",
+    )
+    assert young.column("select id from mdm.aa_job where job_kind = 'virus_scan'") == []
+    young.follow(sections(PAGE, "Scan at the commit", "Name the acting user"))
+    all_kinds_have_their_effect(
+        young,
+        "update ddm_attachment set virus_scan_status = 'pending' where storage_key = 'bad'",
+        f"insert into platform_outbox_event (tenant_id, topic) values ({NORD}, 'new')",
+    )
+    assert young.column("select payload ->> 'on_behalf_of' from mdm.aa_audit_log where payload ? 'on_behalf_of'") == [
+        "ada@example.org"
+    ]
+    # The platform's trigger follows the renames, fires in the import, and does not fire in the reindex.
+    assert young.column("select snapshot ->> 'number' from mdm.ddm_entity_history order by 1") == ["ber", "ham", "kie"]
+    assert [each.body["type"] for each in young.consumer.received].count("city.changed") == 3
+    admin_endpoint_replays_and_discards(young)
+
+    young.execute(young.app_dsn(), IMPORT_BY_THE_CLERK)
+    young.execute(young.dsn("platform"), "alter table mdm.ddm_entity add check (entity_key <> 'xxx')")
+    young.drain("bulk_import")
+    assert young.column("select entity_key from mdm.aa_import_row where status = 'rejected'") == ["xxx"]
+    authored = "select title from mdm.ddm_entity where author_id = md5('clerk')::uuid order by 1"
+    assert young.column(authored) == ["Berlin", "ulm"]
+    edit = """set search_path = mdm; update ddm_entity set attributes = '{"name": "x"}'"""
+    young.execute(young.dsn("platform"), edit)
+    assert young.column("select count(*) from mdm.ddm_entity where search_vector @@ 'x'") == [4]
+
+    code, _, log = run(young.dsn(INSTALLER), "migrate", "--plan")
+    assert code != 0
+    assert "already installed" in log
+
+
+def test_driver_runs_the_file_in_another_database_once_its_decisions_are_settled(young):
+    file = File(young)
+    file.confirm()
+    with pytest.raises(psycopg.errors.RaiseException, match=r"decision \d+ is open"):
+        young.execute(young.dsn(INSTALLER), file.text)
+    assert young.column("select to_regclass('mdm.aa_upload') is not null") == [True]
+    file.decide(SCAN_DECISION)
+    with young.copy("ci") as copy:
+        young.execute(young.dsn(INSTALLER), file.text)
+        with psycopg.connect(copy.dsn(INSTALLER)) as in_a_transaction:
+            in_a_transaction.execute(file.text.encode())
+        assert schema.check(copy.dsn(INSTALLER)).current
+
+
+def test_platform_with_forced_tenant_policies_and_its_own_vectors_keeps_its_tenants_apart(platform):
+    drop_queue(platform)
+    platform.execute(
+        platform.dsn("platform"),
+        """set search_path = mdm;
+        alter table ddm_entity_type add deleted_at timestamptz;
+        alter table aa_webhook_endpoint rename to webhook_subscription;
+        alter table ddm_entity alter created_by drop default, alter created_by type uuid using md5('clerk')::uuid,
+          alter created_by set default current_setting('app.user_id', true)::uuid,
+          add foreign key (created_by) references aa_principal;
+        create function words(jsonb) returns tsvector language sql as $$ select to_tsvector('simple', $1) $$;
+        revoke all on function words from public;
+        create function set_vector() returns trigger language plpgsql as $$
+          begin new.search_vector := setweight(words(new.attributes), 'A'); return new; end $$;
+        create trigger set_vector before insert or update of attributes on ddm_entity
+          for each row execute function set_vector();
+        alter table ddm_entity_version force row level security;
+        alter table aa_principal force row level security;
+        alter table webhook_subscription force row level security""",
+    )
+    file = File(platform)
+    assert len(file.listed("Open decisions")) == 2
+    file.decide("Which addresses must get no mail?", "<table>", table="blocked_recipient", column="email")
+    file.decide(SCAN_DECISION)
+    file.confirm()
+    install(platform)
+    all_kinds_have_their_effect(
+        platform,
+        f"insert into mdm.platform_outbox_event (tenant_id, event_type) values ({NORD}, 'new')",
+        f"""insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes)
+            values ({NORD}, 'good', 4), ({NORD}, 'bad', {len(MARKER)})""",
+    )
+    assert platform.column("select entity_key from mdm.ddm_entity where search_vector @@ 'berlin:A'") == ["ber"]
+    assert platform.column("select count(*) from mdm.ddm_entity_version") == [3]
+    grant_on_all_tables(platform.dsn("platform"), "platform_app")
+    with psycopg.connect(platform.app_dsn(), autocommit=True) as app:
+        app.execute("select set_config('app.tenant_id', md5('Süd')::uuid::text, false)")
+        assert app.execute("select secret from mdm.aa_webhook_endpoint").fetchall() == []
+        with pytest.raises(psycopg.Error, match="tenant"):
+            app.execute(f"select mdm.request_reindex({NORD})")
+
+
+def test_platform_with_binding_names_gets_the_rest_and_decides_what_cannot_be_inferred(platform):
+    drop_queue(platform)
+    platform.execute(
+        platform.dsn("platform"),
+        """set search_path = mdm;
+        alter table ddm_attachment rename storage_key to object_path;
+        alter table aa_email_log rename recipient to mailbox;
+        alter table aa_email_log add sender text not null default '';
+        alter table aa_email_log alter sender drop default;
+        alter table audit_trail force row level security""",
+        recipes("Columns with other names")[0].text,
+        """create view mdm.aa_audit_log as
+        select id, logged_at as occurred_at, action, principal_id as actor_principal_id, login as session_role,
+          tenant_id, object_type, object_id, details as payload
+        from mdm.audit_trail""",
+    )
+    file = File(platform)
+    assert set(file.renames()) == {"aa_outbox_event", "job_status"}
+    assert len(file.listed("Open decisions")) == 5
+    file.decide("Which column of aa_email_log is our recipient?", "rename mailbox")
+    file.decide("row-level security hides rows of mdm.audit_trail from platform", "to platform using")
+    file.decide("Which addresses must get no mail?", "^(?!.*<table>)")
+    file.decide("You compute search vectors", "entity_vector_for_jobs", formula="to_tsvector('simple', new.entity_key)")
+    file.decide(SCAN_DECISION)
+    file.confirm()
+    install(platform)
+    platform.execute(platform.app_dsn(), f"select mdm.send_email({NORD}, '{{bob@example.org}}', 'new', 'Hallo')")
+    platform.execute(platform.app_dsn(), f"select mdm.request_reindex({NORD})")
+    platform.drain("email_send", "reindex")
+    assert platform.column("select search_vector::text from mdm.ddm_entity") == ["'ber':1"]
+    assert platform.column("select recipient from mdm.aa_email_log where subject = 'new'") == ["bob@example.org"]
+
+
+def test_what_would_fail_is_an_open_decision_that_names_the_cause(young):
+    young.execute(
+        young.dsn("platform"),
+        """alter table mdm.aa_principal add check (full_name like 'A %');
+        create function mdm.sign() returns trigger language plpgsql as $$
+          begin new.author_id := current_setting('app.user_id'); return new; end $$;
+        create trigger sign before insert on mdm.ddm_entity for each row execute function mdm.sign()""",
+    )
+    file = File(young)
+    assert any("mdm.sign(), which reads app.user_id" in each for each in file.listed("Open decisions"))
+    [refused] = [each for each in file.listed("Open decisions") if "principals" in each]
+    assert "violates check constraint" in refused
+    file.decide(SCAN_DECISION)
+    file.confirm()
+    with pytest.raises(CommandError, match="is open"):
+        young.psql(INSTALLER, file.text)
+
+
+def test_plan_names_the_right_way_where_it_does_not_apply(platform):
+    def refusal(login, *options):
+        code, out, log = run(platform.dsn(login), "migrate", "--plan", *options)
+        assert code != 0
+        assert out == ""
+        return log
+
+    assert "docs/built-in-jobs/platform-tables.md" in refusal(INSTALLER)
+    assert "leave out the other options" in refusal(INSTALLER, "--engine")
+    assert "--plan" not in run(platform.dsn(INSTALLER), "migrate", "--check")[2]
+    drop_queue(platform)
+    assert "`jobrunner migrate --plan`" in run(platform.dsn(INSTALLER), "migrate", "--check")[2]
+    assert "a login of its own, with CREATEROLE, that is a member of platform" in refusal("platform")
+    platform.conn.execute("drop schema mdm cascade")
+    assert "run your own migrations first" in refusal(INSTALLER)
