@@ -47,6 +47,8 @@ begin
     perform mdm._run_cleanup_hooks(v_undone);
   end if;
 
+  perform mdm._end_pending_results(p_job_ids,
+    array_fill('the job was deleted before its handler returned'::text, array[coalesce(cardinality(p_job_ids), 0)]));
   perform mdm._erase_waits(p_job_ids);
   perform mdm._save_handover_outcomes(p_job_ids);
   delete from mdm.aa_job_step s where s.job_id = any (p_job_ids);

@@ -1,7 +1,7 @@
 -- Records a heartbeat for running jobs, so that recovery does not take them from their worker. It skips rows that
 -- another session has locked, for example to finish or release the job. Such a job counts as alive if the row version
 -- that this call sees still has the lease. Rows are locked in id order, as in finish_jobs, so that the two functions
--- cannot deadlock.
+-- cannot deadlock. The heartbeat of a done job goes to its pending result, if it has one.
 --
 -- The function sets its own lock timeout. That saves the worker a separate SET, so a heartbeat is one round trip even
 -- when handlers saturate the CPU. Nested loops are off because they take quadratic time on the arrays.
@@ -31,7 +31,19 @@ begin
       from mdm.aa_job j
       where j.id = any (p_job_ids)
       order by j.id
-      for no key update skip locked)
+      for no key update skip locked),
+    pending as (
+      update mdm.aa_job_pending_result p
+      set heartbeat_at = clock_timestamp()
+      where p.job_id = any (array(
+        select r.job_id
+        from mdm.aa_job_pending_result r
+        where r.job_id = any (array(
+          select l.id
+          from locked l
+          join unnest(p_job_ids, p_lease_nos) as g (id, lease_no) on g.id = l.id and g.lease_no = l.lease_no
+          where l.status = 'done'))
+        for no key update skip locked)))
     update mdm.aa_job j
     set heartbeat_at = clock_timestamp()
     where j.id = any (array(

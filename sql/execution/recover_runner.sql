@@ -72,6 +72,7 @@ begin
   from mdm.aa_job j
   where j.id = any (v_locked)
   group by j.tenant_id;
+  perform mdm._recover_pending_results(array[p_worker_id], interval '0');
   perform mdm.sync_holds(p_worker_id, array(select h.lease_no from mdm.aa_job_hold h where h.runner_id = p_worker_id));
   perform mdm.announce_runner(p_worker_id, '{}');
 end

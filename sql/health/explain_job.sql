@@ -43,6 +43,7 @@ begin
         ('done', 'finished',
           coalesce(v_job.last_error, format('done at %s%s', date_trunc('second', v_job.completed_at),
             ', and continued as #' || nullif(mdm._latest_job(p_job_id), p_job_id)::text))
+            || case when mdm.is_result_pending(p_job_id) then '; its handler has yet to return' else '' end
             || coalesce('; its result was not stored: ' || mdm.get_result_error(p_job_id), '')
             || coalesce((
               select '; error after it had finished: ' || (a.value ->> 'error')

@@ -11,10 +11,14 @@ set jit = off
 as $$
 begin
   perform mdm.require_isolation();
-  return (select e.outcome ->> 'error' from mdm._ending_of_job(p_job_id) e where e.outcome ->> 'status' = 'no_result');
+  return (
+    select e.outcome ->> 'error'
+    from mdm._ending_of_job(p_job_id) e
+    where e.outcome ->> 'status' in ('done', 'no_result'));
 end
 $$;
 
 comment on function mdm.get_result_error(bigint) is
-  'Returns why the result of a done job could not be stored, for example because it was too large or not JSON. '
+  'Returns why the result of a done job could not be stored, for example because it was too large or not JSON, '
+  'or because the handler had finished the job and never returned. '
   'Returns NULL for any other job, including one whose handler returned nothing.';

@@ -72,7 +72,7 @@ GENERAL = {
         recover_stale_jobs require_isolation require_visible_rows resolve_waits restore_seed_rows run_schedules
         schedule_cleanup unschedule_cleanup sql_job_kinds table_retention vanished_runners wake_outbox watch_invariants
         cleanup_step cleanup_jobs run_sql_jobs oldest_transaction _check_cron _cron_entries""",
-    ":job": "get_django_task get_successor get_result_error is_job_uncommitted",
+    ":job": "get_django_task get_successor get_result_error is_job_uncommitted is_result_pending",
     "array[:job]": "explain_replay settle_emails settle_imports settle_scans settle_index_status",
     ":job, null": "lock_unchanged_job",
     "'stop', array[:job]": "count_affected_children explain_action",

@@ -7,10 +7,19 @@ import time
 from collections.abc import Awaitable
 from dataclasses import replace
 from inspect import isawaitable
-from typing import Any, Final
+from typing import Any, Final, LiteralString
 from uuid import UUID
 
-from jobrunner.client.queries import JOB_STATE, OF_JOB, OF_LATEST_JOB, RESULT_ERROR, SUCCESSOR, WAIT, WHETHER_IT_CAN_END
+from jobrunner.client.queries import (
+    JOB_STATE,
+    OF_JOB,
+    OF_LATEST_JOB,
+    RESULT_ERROR,
+    SUCCESSOR,
+    WAIT,
+    WHETHER_IT_CAN_END,
+    WHETHER_RESULT_IS_PENDING,
+)
 from jobrunner.client.transaction import query
 from jobrunner.payload.decoding import load
 from jobrunner.settings import checked_tenant_id
@@ -48,11 +57,12 @@ class _Reader:
         self._follow = follow
         self._tenant_id = tenant_id if tenant_id in (None, ...) else UUID(checked_tenant_id(tenant_id))
         self._snapshot_at: str | None = None
+        self._checks: LiteralString = WHETHER_IT_CAN_END if seconds else ""
         self.found: JobStatus | None = None
         self.missing: list[str] = []  # the fields of `found` that need a query of their own
 
     def poll(self) -> Any:
-        sql = JOB_STATE + (WHETHER_IT_CAN_END if self._pauses else "") + (OF_LATEST_JOB if self._follow else OF_JOB)
+        sql = JOB_STATE + self._checks + (OF_LATEST_JOB if self._follow else OF_JOB)
         return query(self._transaction, sql, self._job_id, self._read)
 
     def add(self, field: str) -> Any:
@@ -80,7 +90,13 @@ class _Reader:
             self.missing.append("result_error")
         if self.found.status == "pending" and self.found.available_at.year == WAITING_YEAR and row["may_read_wait"]:
             self.missing.append("waiting")
-        if self.found.finished or self._pauses is None:
+        if self._pauses is None:
+            return None
+        may_get_result = self.found.status == "done" and self.found.result is None and row["may_read_pending"]
+        if may_get_result and "is_result_pending" not in row:
+            self._checks += WHETHER_RESULT_IS_PENDING
+            return 0.0
+        if self.found.finished and not row.get("is_result_pending"):
             return None
         if row["is_uncommitted"]:
             raise RuntimeError(

@@ -29,7 +29,7 @@ def throw(error):
 
 
 LOSSES = {
-    "result": (lambda ctx: True, LOST_RESULT),
+    "result": (lambda ctx: True, LOST_RESULT),  # if it has finished with another
     "write": (lambda ctx: ctx.write(INSERT), "write() after the transaction that finished the job"),
     "error": (lambda ctx: throw(ValueError("too late")), "too late"),
     "snooze": (lambda ctx: throw(Snooze(60, "not yet")), "not yet"),
@@ -61,9 +61,9 @@ def finishing(*args, **options):
 def test_runner_stores_the_reason_and_leaves_the_job_done(conn, dsn, lines, way, loss):
     afterwards, reason = LOSSES[loss]
     job_id = enqueue(conn, KIND, idempotency_key="key")
-    assert drain(dsn, finishing(dsn, way, afterwards)).done == 1
+    assert drain(dsn, finishing(dsn, way, afterwards, result=5)).done == 1
     found = Jobs().status(conn, job_id)
-    assert (found.status, found.last_error, found.result) == ("done", None, None)
+    assert (found.status, found.last_error, found.result, found.result_error) == ("done", None, 5, None)
     assert reason in found.error_after_finish
     assert len(said(lines, "error_after_finish")) == 1
     assert value(conn, "select coalesce(sum(errors), 0) from mdm.job_stats()") == 0
@@ -123,11 +123,11 @@ def test_job_is_done_although_the_login_may_not_store_the_reason(own_server, con
     assert run(dsn, "migrate")[0] == 0
     conn = connect(dsn=dsn)
     make_kind(conn, KIND)
-    conn.execute("revoke execute on function mdm.save_late_errors from mdm_worker")
+    conn.execute("revoke execute on function mdm.save_late_outcomes from mdm_worker")
     conn.execute("create role limited login in role mdm_worker")
     enqueue(conn, KIND)
     worker = psycopg.conninfo.make_conninfo(dsn, user="limited")
-    assert drain(worker, finishing(worker, "session", lambda ctx: True)).done == 1
+    assert drain(worker, finishing(worker, "session", lambda ctx: True, result=5)).done == 1
     assert len(said(lines, "error_after_finish")) == 1
 
 
@@ -136,7 +136,7 @@ def test_job_is_done_although_the_login_may_not_store_the_reason(own_server, con
 @pytest.mark.parametrize("helper", ["call", "run_due", "eager"])
 def test_helper_raises_the_reason(conn, dsn, helper, way, loss):
     afterwards, reason = LOSSES[loss]
-    jobs = finishing(dsn, way, afterwards)
+    jobs = finishing(dsn, way, afterwards, result=5)
     with pytest.raises((RuntimeError, ValueError)) as raised, conn.transaction():
         if helper == "call":
             call(jobs[KIND], {}, FakeContext(conn))
@@ -145,14 +145,14 @@ def test_helper_raises_the_reason(conn, dsn, helper, way, loss):
             run_due(conn, jobs)
         else:
             with eager():
-                finisher(Jobs(), dsn, way, afterwards).enqueue(conn)
+                finisher(Jobs(), dsn, way, afterwards, result=5).enqueue(conn)
     assert reason in str(raised.value)
 
 
 def test_helper_that_raises_no_errors_stores_the_reason(conn, dsn):
     with conn.transaction():
         job_id = enqueue(conn, KIND)
-        run_due(conn, finishing(dsn, "session", lambda ctx: True), raise_errors=False)
+        run_due(conn, finishing(dsn, "session", lambda ctx: True, result=5), raise_errors=False)
     found = Jobs().status(conn, job_id)
     assert found.status == "done"
     assert LOST_RESULT in found.error_after_finish
@@ -160,7 +160,7 @@ def test_helper_that_raises_no_errors_stores_the_reason(conn, dsn):
 
 def test_parent_does_not_see_a_lost_result_as_a_failure(conn, dsn):
     jobs = Jobs()
-    child = finisher(jobs, dsn, "session", lambda ctx: True)
+    child = finisher(jobs, dsn, "session", lambda ctx: True, result=5)
 
     @jobs.handler
     def parent(ctx):
@@ -172,7 +172,7 @@ def test_parent_does_not_see_a_lost_result_as_a_failure(conn, dsn):
     make_kind(conn, "parent")
     job_id = parent.enqueue(conn)
     assert drain(dsn, jobs).done == 2
-    assert jobs.status(conn, job_id).result == [None]
+    assert jobs.status(conn, job_id).result == [5]
 
 
 def test_direct_call_returns_a_late_result(conn, dsn):

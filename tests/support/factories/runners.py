@@ -50,3 +50,4 @@ def let_time_pass(conn: Connection, seconds: float, *, reporting: str = "") -> N
         " where status = 'running'",
         given,
     )
+    conn.execute("update mdm.aa_job_pending_result set heartbeat_at = heartbeat_at - %(by)s", given)

@@ -36,6 +36,18 @@ def finish_with(conn: Connection, child: dict[str, Any], result: Any) -> None:
     finish(conn, child)
 
 
+def finish_before_result(conn: Connection, child: dict[str, Any], **options: Any) -> None:
+    """Finish a job whose handler has yet to return."""
+    with conn.transaction():
+        call(conn, "expect_result", job_id=child["id"], lease_no=child["lease_no"], **options)
+        finish(conn, child)
+
+
+def return_late(conn: Connection, child: dict[str, Any], **steps: Any) -> None:
+    lease = {"job_ids": [child["id"]], "lease_nos": [child["lease_no"]]}
+    call(conn, "save_late_outcomes", **lease, steps=[Jsonb(steps)], errors=None)
+
+
 def stop_for_repair(conn: Connection, kind: str = "reindex", claimed: dict[str, Any] | None = None) -> int:
     """Stop a claimed job, or else the next of a kind, for a repair. Return its ID."""
     job = claimed or claim_one(conn, kind)

@@ -128,6 +128,7 @@ HISTORY = {
         "insert into mdm.aa_job_wait_pass (login) values ('test_mdm_worker'); delete from mdm.aa_job_wait_pass", 1 / 60
     ),
     "aa_job_continuation": deleted("aa_job_continuation", "job_id, first_id", f"n, n from {ticks(1)}", "job_id < 0"),
+    "aa_job_pending_result": deleted("aa_job_pending_result", "job_id", f"n from {ticks(3)}", "job_id < 0"),
     "aa_job_handover": deleted("aa_job_handover", "job_id, target_id", f"n, n from {ticks(1)}", "job_id < 0"),
     "aa_job_schedule_run": deleted(
         "aa_job_schedule_run",

@@ -34,6 +34,7 @@ from jobrunner.client.polling import Pauses
 from jobrunner.db.queries.operator import (
     explain_job,
     get_result_error,
+    is_result_pending,
     job_history,
     list_jobs,
     retry_jobs,
@@ -124,6 +125,11 @@ def show_it(
                 time.sleep(pause)
             else:
                 break
+        if wait is not None and found and found[0].status == "done":
+            with suppress(InsufficientPrivilege):
+                while session.run(is_result_pending(job_id=job)) and (pause := pauses.next()):
+                    time.sleep(pause)
+            found = session.run(show_job(job_id=job)) or found
         if not found:
             raise JobrunnerError(f"no job {job}: it never existed, was discarded, or was purged after its retention")
         reasons = session.run(explain_job(job_id=job))
