@@ -89,6 +89,7 @@ def test_grant_and_dump_work_and_open_nothing(adopted, connect, pg_server):
     app = connect(dsn=adopted.login(APP), options=f"-c app.tenant_id={NORD}")
     assert value(app, "select array_agg(secret) from mdm.aa_webhook_endpoint") == ["bm9yZA=="]
     assert dump_schema(pg_server.server.bin, adopted.login(OWNER)) == dump_schema(pg_server.server.bin, adopted.dsn)
+    assert not value(adopted.admin, "select has_column_privilege('mdm_owner', 'mdm.subscription', 'url', 'update')")
     assert adopted.findings("access") == []
     assert adopted.findings("isolation") == []
 
@@ -155,10 +156,13 @@ def test_upgrade_keeps_the_grant_failing_until_an_old_view_is_converted(platform
         grant_on_all_tables(platform.login(OWNER), APP)
     assert platform.findings("isolation") == []
 
-    platform.owner.execute(AS_INVOKER)
+    platform.owner.execute("alter view mdm.aa_webhook_endpoint set (security_invoker)")
     schema.migrate(platform.dsn)
     grant_on_all_tables(platform.login(OWNER), APP)
     assert platform.rights_on_ours(APP) == PUBLIC
+    platform.admin.execute("set role mdm_owner")
+    assert platform.admin.execute("update mdm.aa_webhook_endpoint set enabled = not enabled").rowcount == 2
+    platform.admin.execute("reset role")
 
 
 def test_diff_proposes_only_the_platforms_own_changes(platform):

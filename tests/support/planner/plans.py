@@ -58,7 +58,7 @@ class Watch:
 
     def walk(self, node: Plan, parent: str | None) -> None:
         """Note how a plan reaches the table, where it is run at all; a bitmap is named by the table above it."""
-        if node["Actual Loops"] == 0:
+        if not node.get("Actual Loops"):  # a function's own EXPLAIN has none
             return
         relation = node.get("Relation Name", parent)
         if relation == self.table:
