@@ -24,6 +24,16 @@ MISFITS = r"""
       and (p.prorettype <> 'trigger'::regtype or t.oid is not null)
       and p.proname !~ 'schedule_cleanup'  -- needs pg_cron
       and c.level = 'error'"""
+CHANGE = "Change the type of a column"
+OWN_COLUMNS = """
+    select c.relname, a.attname, format_type(a.atttypid, a.atttypmod)
+    from pg_class c join pg_attribute a on a.attrelid = c.oid and a.attnum > 0
+    where c.relnamespace = 'mdm'::regnamespace and c.relkind = 'r'"""
+OUR_RULES = """
+    select viewname, definition from pg_views where schemaname = 'mdm'
+    union all select tablename, policyname || qual from pg_policies
+    union all select tgname, pg_get_triggerdef(oid) from pg_trigger where not tgisinternal
+    order by 1, 2"""
 ERRORS = (
     "aa_email_log.error",
     "aa_import.error",
@@ -48,7 +58,7 @@ def refusal(dsn):
 def drop_our_views(platform, *columns):
     """Run the first step of the recipe for these columns."""
     listed = ", ".join("('mdm.{}'::regclass, '{}')".format(*column.split(".")) for column in columns)
-    query = recipes("Change the type of a column")[0].text.replace("\\gexec", "")
+    query = recipes(CHANGE)[0].text.replace("\\gexec", "")
     platform.execute(value(platform, re.sub(r"in \(\(.*", f"in ({listed})", query)))
 
 
@@ -128,11 +138,33 @@ def test_installed_platform_can_follow_the_recipe_where_our_views_use_the_column
 
     drop_our_views(platform, "aa_webhook_delivery.last_error", "aa_outbox_event.created_at")
     platform.execute("alter table mdm.aa_webhook_delivery alter last_error type text")
-    conversion = recipes("Change the type of a column")[1].text.split("\n\n")[1].replace("UTC", "Europe/Berlin")
+    conversion = recipes(CHANGE)[1].text.split("\n\n")[1].replace("UTC", "Europe/Berlin")
     platform.execute(conversion.replace("ddm_entity", "aa_outbox_event").replace("updated_at", "created_at"))
     schema.migrate(empty_dsn)
     assert platform.execute(views).fetchall() == before
     assert value(platform, "select created_at from mdm.aa_outbox_event") == datetime(2026, 1, 15, 12, tzinfo=UTC)
+
+
+def test_recipe_frees_every_column_and_leaves_scans_working(conn, empty_dsn, platform):
+    create_platform(platform, conn, {})
+    platform.execute("""
+        drop table mdm.aa_import_row, mdm.aa_webhook_delivery;  -- their stand-ins get policies on the parents
+        create function mdm.tenant_setting() returns text return 'app.tenant_id'""")
+    columns = platform.execute(OWN_COLUMNS).fetchall()
+    schema.migrate(empty_dsn)
+    before = platform.execute(OUR_RULES).fetchall()
+
+    drop_our_views(platform, *(f"{table}.{name}" for table, name, _ in columns))
+    lift, restore = platform.execute(re.findall(r"(?s)select.*(?=\\gset)", recipes(CHANGE)[2].text)[0]).fetchone()
+    changes = [f"alter table mdm.{table} alter {name} type {type_name};" for table, name, type_name in columns]
+    platform.execute("".join([lift, *changes, restore]))
+    schema.migrate(empty_dsn)
+
+    assert platform.execute(OUR_RULES).fetchall() == before
+    platform.execute("""
+        with tenant as (insert into mdm.aa_tenant values (gen_random_uuid(), 'Acme') returning id)
+        insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes) select id, 'a', 1 from tenant""")
+    assert value(platform, "select job_kind from mdm.aa_job") == "virus_scan"
 
 
 def test_timeline_is_whole_although_the_audit_log_rounds_its_times(conn, empty_dsn, platform):
