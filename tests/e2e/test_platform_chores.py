@@ -7,12 +7,19 @@ import pytest
 from doclogins import INSTALLER
 from hostplatform.database import DEAD_MAIL, NORD, STOPPED_MAIL, running_platform
 from hostplatform.manual import ADOPTION, ROLES, Files, recipes, search_vectors
+from hostplatform.owner import dump_schema, grant_on_all_tables, proposed_changes, reflect
 from runnerkit import run
 
 VECTOR_TRIGGER = """
     create trigger ddm_entity_search_vector before insert or update on mdm.ddm_entity
     for each row execute function mdm._set_search_vector('if changed')"""
+INVOKER_VIEW = """
+    alter view mdm.aa_email_suppression set (security_invoker);
+    grant select on mdm.blocked_recipient to mdm_owner;
+    create policy jobs on mdm.blocked_recipient to mdm_owner using (true);
+"""
 FEED = "select mdm.feed_outbox('mdm.platform_outbox_event', 'topic, object_type, object_id, payload')"
+OWN_TABLES = "select relname from pg_class where relkind = 'r' and relowner::regrole::text ~ '^platform'"
 UPLOAD = f"insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes) values ({NORD}, 'good', 4)"
 
 
@@ -20,7 +27,9 @@ UPLOAD = f"insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes) v
 def platform(tmp_path):
     with running_platform(tmp_path) as platform:
         platform.follow(ROLES)
-        Files([*ADOPTION, *search_vectors(), *recipes("An audit log with another name")]).rehearse(platform)
+        files = Files([*ADOPTION, *search_vectors()])
+        files.texts["prepare.sql"] += INVOKER_VIEW
+        files.rehearse(platform)
         platform.add_operators()
         platform.execute(platform.dsn(INSTALLER), VECTOR_TRIGGER)
         yield platform
@@ -64,14 +73,29 @@ def widen_types(platform):
 
 
 def add_columns_with_defaults(platform):
-    tables = "select oid::regclass::text from pg_class where relkind = 'r' and relowner::regrole::text ~ '^platform'"
     added = "add source text not null default 'manual', add token uuid not null default gen_random_uuid()"
-    migrate(platform, *(f"alter table {table} {added}" for table in platform.column(tables)))
+    migrate(platform, *(f"alter table mdm.{table} {added}" for table in platform.column(OWN_TABLES)))
 
 
 def add_enum_labels(platform):
     enums = "select oid::regtype::text from pg_type where typtype = 'e' and typowner = 'platform'::regrole"
     migrate(platform, *(f"alter type {enum} add value 'on_hold'" for enum in platform.column(enums)))
+
+
+def grant(platform):
+    readable = """select relname from pg_class
+        where relowner::regrole::text ~ '^mdm_' and relkind = 'r'
+          and has_table_privilege('platform_app', oid, 'select')"""
+    before = set(platform.column(readable))
+    migrate(platform, "create table mdm.invoice (id int primary key)", "revoke all on mdm.invoice from platform_app")
+    grant_on_all_tables(platform.dsn("platform"), "platform_app")
+    platform.execute(platform.app_dsn(), "select from mdm.invoice")
+    assert set(platform.column(readable)) == before
+
+
+def dump(platform):
+    pg_bin = platform.server.server.bin
+    assert dump_schema(pg_bin, platform.dsn("platform")) == dump_schema(pg_bin, platform.uri)
 
 
 def application_and_jobs_still_work(platform):
@@ -94,8 +118,10 @@ def application_and_jobs_still_work(platform):
 
 
 def test_chores_in_a_row(platform):
-    for chore in rename_columns, widen_types, add_columns_with_defaults, add_enum_labels:
+    for chore in rename_columns, widen_types, add_columns_with_defaults, add_enum_labels, grant, dump:
         chore(platform)
         assert failures(platform) == "", chore.__name__
-    application_and_jobs_still_work(platform)
+    models = reflect(platform.dsn("platform"), only=platform.column(OWN_TABLES))
+    application_and_jobs_still_work(platform)  # which builds indexes that the models lack
+    assert proposed_changes(platform.dsn("platform"), models) == []
     platform.assert_healthy()
