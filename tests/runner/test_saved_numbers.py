@@ -1,8 +1,10 @@
 """A step's value and a child's result keep their Decimals, and their integer and Decimal keys."""
 
+import asyncio
 import json
 import warnings
 from collections.abc import Hashable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date
@@ -432,3 +434,23 @@ def test_refused_number_stops_the_job_even_if_it_catches_the_error(shop):
 
     assert "amount would arrive as text" in shop.run(bill).last_error
     assert value(shop.conn, "select mdm._needs_repair(%s)", shop.job_id)
+
+
+@pytest.mark.filterwarnings("ignore::jobrunner.PayloadWarning")
+@pytest.mark.parametrize("shop", ["runner"], indirect=True)
+def test_number_from_a_step_in_a_thread_or_task_goes_to_a_child(shop):
+    def charge(amount):
+        return amount
+
+    def bill(ctx):
+        with ThreadPoolExecutor() as threads:
+            price = threads.submit(ctx.step, "price", lambda: PRICE).result()
+        return ctx.wait("charge", child.new(price))
+
+    async def bill_async(ctx):
+        [price] = await asyncio.gather(ctx.step("price", lambda: PRICE))
+        return await ctx.wait("charge", child.new(price))
+
+    child = shop.define(charge)
+    assert shop.run(bill).result == "9.90"
+    assert shop.run(bill_async).result == "9.90"

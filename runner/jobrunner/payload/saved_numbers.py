@@ -13,7 +13,7 @@ from itertools import chain
 from operator import is_
 from typing import Any
 
-from jobrunner.job import CURRENT_RUN
+from jobrunner.job import CURRENT_RUN, Run
 from jobrunner.payload.encoding import DICTS, dump
 lazy from jobrunner.payload.places import Number
 
@@ -51,7 +51,7 @@ class SavedNumbers:
 
     def json_as_text(self, payloads: list[Any]) -> list[Any]:
         """Return payloads with text for each JSON number that could be one of these, also as a converted Decimal."""
-        texts = {repr(float(each)): str(each) for each in self.decimals.values() if each.is_finite()}
+        texts = {repr(float(each)): str(each) for each in [*self.decimals.values()] if each.is_finite()}
         found: list[Any] = json.loads(
             dump(payloads),
             parse_float=lambda text: texts.get(text) or float(text),
@@ -63,7 +63,8 @@ class SavedNumbers:
 def saved_numbers() -> SavedNumbers | None:
     """Return those of the current run, if it has any."""
     run = CURRENT_RUN.get()
-    return run._saved_numbers if run else None
+    numbers: SavedNumbers | None = run._saved_numbers if run else None
+    return numbers
 
 
 def is_saved_key(value: Any) -> bool:
@@ -72,10 +73,8 @@ def is_saved_key(value: Any) -> bool:
     return numbers is not None and type(value) is int and value in numbers.keys
 
 
-def remember(numbers: list[Number], named_keys: Collection[object]) -> None:
-    """Add restored numbers to those of the current run, apart from the keys whose type `returns=` has named."""
-    if numbers and (run := CURRENT_RUN.get()):
-        if run._saved_numbers is None:
-            run._saved_numbers = SavedNumbers()
-        run._saved_numbers.decimals.update((id(each), each) for each in numbers if isinstance(each, Decimal))
-        run._saved_numbers.keys.update(each for each in numbers if isinstance(each, int) and each not in named_keys)
+def remember(run: Run, numbers: list[Number], named_keys: Collection[object]) -> None:
+    """Add restored numbers to those of a run, apart from the keys whose type `returns=` has named."""
+    known = vars(run).setdefault("_saved_numbers", SavedNumbers())  # atomic, because steps may run in threads
+    known.decimals.update({id(each): each for each in numbers if isinstance(each, Decimal)})
+    known.keys.update({each for each in numbers if isinstance(each, int) and each not in named_keys})
