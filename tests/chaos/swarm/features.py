@@ -56,7 +56,15 @@ CONFLICTS: Final = ("ignore", "ignore_while_unfinished", "update")
 
 # What a handler does. Each name is a method of `Program`.
 # These can come anywhere in a program: name -> the chance that it comes between two waits.
-CALLS: Final = {"step": 0.3, "progress": 0.3, "work": 0.6, "ignore_cancel": 0.2, "write": 0.7, "spawn": 0.1}
+CALLS: Final = {
+    "step": 0.3,
+    "progress": 0.3,
+    "work": 0.6,
+    "ignore_cancel": 0.2,
+    "write": 0.7,
+    "spawn": 0.1,
+    "take_token": 0.2,
+}
 # These end a program, and commit a write in their own way.
 ENDINGS: Final = ("connection", "finish", "chunks")
 # What a program waits for.

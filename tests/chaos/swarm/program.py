@@ -6,6 +6,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import psycopg
@@ -66,6 +67,12 @@ class Program:
         value = {"uid": self.uid, "lease_no": self.job.lease_no}
         seen = await self._answer(self.ctx.step(f"step {self.steps}", lambda: value))
         self._log("stepped", seen=seen)
+
+    async def take_token(self) -> None:
+        """Pay for two calls, because the job's start has paid for one. Each is a step, so a later run goes on."""
+        pay = partial(asyncio.to_thread, self.ctx.take_token) if self.is_async else self.ctx.take_token
+        for number in range(2):
+            await self._answer(self.ctx.step(f"token {self.place} {number}", pay))
 
     async def progress(self) -> None:
         self.ctx.progress(self.place, None, self.job.payload["secret"])
