@@ -76,9 +76,8 @@ def _send_all(job: Job, ctx: Context, settings: SmtpSettings, tally: Tally) -> N
                         ctx.give_way()
                     mail = tally.mails[tally.position]
                     needs_token = not tally.is_paid and loan.session.fits(mail)
-                    mark = _mark(job, ctx, mail, settings.sender.domain, needs_token=needs_token)
+                    mark = _mark(job, ctx, mail, settings.sender.domain, keep_rule, needs_token=needs_token)
                     tally.is_paid = True
-                    keep_rule.is_only_runner = mark.is_only_runner
                     _one(job, ctx, loan, mail, mark, tally, is_last=tally.mails_left == 1)
                     tally.advance()
         except StaleSession:
@@ -123,7 +122,7 @@ def _one(job: Job, ctx: Context, loan: Loan, mail: Mail, mark: EmailMark, tally:
     tally.answered += 1
 
 
-def _mark(job: Job, ctx: Context, mail: Mail, domain: str, *, needs_token: bool) -> EmailMark:
+def _mark(job: Job, ctx: Context, mail: Mail, domain: str, keep_rule: KeepRule, *, needs_token: bool) -> EmailMark:
     """Commit the mark, and pay for a mail that is to be sent. Without a token, the mark is rolled back."""
     with ctx.chunk() as chunk:
         mark = mark_email(
@@ -134,6 +133,7 @@ def _mark(job: Job, ctx: Context, mail: Mail, domain: str, *, needs_token: bool)
             provider=PROVIDER,
             domain=domain,
         )
+        keep_rule.is_only_runner = mark.is_only_runner  # first, so that a job without a token can leave its session
         if needs_token and mark.decision == "send":
             ctx.take_token()
         return mark
