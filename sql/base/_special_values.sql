@@ -87,6 +87,20 @@ as $$
   select 'gave way to other jobs';
 $$;
 
+-- Returns whether a pending job that is not due waits for a token of a runner's own rates. Inlined.
+-- A job that has never started was due when it was released, so its time is a runner's choice. After a start, that
+-- time could be a handler's own, as of a snooze, unless the job has given way. That restarts its count of releases.
+create or replace function mdm._is_postponed_by_runner(p_job mdm.aa_job)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select p_job.releases > 0
+    and (p_job.claimed_together is null
+      or (p_job.releases = 1 and p_job.last_error = 'released: ' || mdm._yield_reason()));
+$$;
+
 -- Returns the name of the step that keeps the error of the attempt with this lease.
 -- The errors of failed attempts are stored as steps, under names that handlers may not use.
 create or replace function mdm._attempt_step(p_lease_no bigint)

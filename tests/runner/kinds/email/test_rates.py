@@ -7,6 +7,8 @@ from factories.jobs import call, enqueue, job, make_due, make_kind, make_tenant,
 from factories.limits import pass_time, share_limit
 from factories.mail_jobs import states
 from jobrunner.kinds.email.handler import email_send
+from jobrunner.worker import rate_reader
+from jobrunner.worker.background import heartbeat
 from jobrunner.worker.config import Mode
 from jobrunner.worker.local_rates import Cap
 from runnerkit import drain, eventually, serving
@@ -138,3 +140,26 @@ def test_mail_to_one_recipient_costs_one_token(conn, dsn, box):
     assert box.addressees == HUNDRED[:1]
     assert value(conn, "select tokens from mdm.get_tokens(%s, '{}')", KIND) == 2
     assert rows(conn, "select from mdm.aa_job_step") == []
+
+
+@pytest.mark.parametrize("where", ["cap", "tenant", "max_rate"])
+def test_drain_finishes_a_mail_that_it_has_begun(conn, dsn, box, where):
+    tenant, options = limit(conn, where, 5, burst=1)
+    enqueue_mail(conn, tenant, HUNDRED[:3])
+    drain(dsn, HANDLERS, **options)
+    assert box.addressees == HUNDRED[:3]
+    assert statuses(conn) == {"done": 1}
+
+
+@pytest.mark.parametrize("rps", [100, None])
+def test_raising_or_removing_a_rate_wakes_a_half_sent_mail(conn, dsn, box, monkeypatch, rps):
+    monkeypatch.setattr(heartbeat, "REFRESH_SECONDS", HOUR)
+    monkeypatch.setattr(rate_reader, "CHECK_SECONDS", HOUR)
+    tenant, _ = limit(conn, "tenant", 1 / HOUR, burst=1)
+    job_id = enqueue_mail(conn, tenant, HUNDRED[:3])
+    with serving(dsn, HANDLERS):
+        eventually(lambda: job(conn, job_id)["releases"])
+        assert "its tenant's rate limit" in str(call(conn, "explain_job", job_id=job_id))
+        call(conn, "set_tenant_limit", tenant_id=tenant, job_kind=KIND, settings={"rps": rps})
+        eventually(lambda: statuses(conn) == {"done": 1})
+    assert box.addressees == HUNDRED[:3]
