@@ -6,6 +6,7 @@ import pytest
 
 import incli
 from factories.jobs import call, make_kind, make_tenant, rows
+from jobrunner.db.queries.limit_gaps import LimitGaps
 from runnerkit import run
 
 # What is said about a tenant's limit of two jobs at once, with a rate.
@@ -67,3 +68,11 @@ def test_runner_of_some_tenants_starts_if_one_kind_has_tenants(dsn, tenant):
 @pytest.mark.slow
 def test_own_handler_with_a_built_in_name_may_serve_some_tenants(dsn, tenant):
     assert run(dsn, "--exec", "index_sync=true", "--kinds", "index_sync", "--tenants", "one", "--drain")[0] == 0
+
+
+def test_own_kind_with_a_built_in_name_has_no_gap():
+    engine_alone = LimitGaps(has_kinds=False)
+    assert engine_alone.notes(GAPS) == [
+        "A tenant's limit has no effect on cleanup_jobs, because a cleanup serves all tenants."
+    ]
+    assert not engine_alone.ignore_tenants(["index_sync"])
