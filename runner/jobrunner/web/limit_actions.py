@@ -39,7 +39,7 @@ def preview(login: Login, verb: str, fields: Fields) -> Preview:
     if verb == "limit":
         bursts = {"burst": ("max_rate", str(stored.burst_per_tenant or DEFAULT_BURST))}
         is_per_runner = not (stored.is_shared or stored.shared_limit or stored.max_rate_per_tenant)
-        if is_per_runner and not gaps.ignore_tenants(stored.job_kinds):
+        if is_per_runner and gaps.runners_count_rate(stored.name):
             notes.append(PER_RUNNER.format(stored.name))
     return Preview(
         stored.name,

@@ -29,6 +29,7 @@ def confirm(browser, form, **typed):
 def test_form_result_and_lists_say_where_a_limit_has_no_effect(browser, tenant, kind, max_running, gap):
     form = f"/act/limit?tenant={tenant}&job_kind={kind}"
     assert gap in browser.text(form)
+    assert ("Each runner counts" in browser.text(form)) == (kind == "reindex")
     assert gap in confirm(browser, form, max_running=max_running)
     assert gap in browser.text("/tenants")
     page = browser.text(f"/jobs?tenant={tenant}")

@@ -34,6 +34,10 @@ class LimitGaps:
         names = list(kinds)
         return bool(names) and all(self._is_built_in(name) and name in TENANTLESS_KINDS for name in names)
 
+    def runners_count_rate(self, kind: str) -> bool:
+        """Return whether a tenant's rate is left to each runner if the kind has no rate for each tenant."""
+        return not self._is_built_in(kind) or kind not in (*TENANTLESS_KINDS, "outbox_dispatch")
+
     def notes(self, kinds: Iterable[str], *, has_own_limit: bool = True, has_max_running: bool = True) -> list[str]:
         """Say what a tenant's limit on these kinds does not cover.
 
