@@ -10,7 +10,8 @@ language plpgsql
 as $$
 declare
   -- The time keeps the key unique after a restore on another server, which uses the same transaction IDs again.
-  c_key constant text := format('%s/%s/%s', p_lock_key, pg_current_xact_id(), extract(epoch from now()));
+  c_key constant text := format('%s/%s/%s/%s', p_lock_key, pg_current_xact_id(), extract(epoch from now()),
+    left(encode(sha256(jsonb_send(p_payload)), 'hex'), 32));
   v_kind mdm.aa_job_kind;
   v_problem text;
   v_generations int;
@@ -52,6 +53,6 @@ $$;
 
 comment on function mdm.enqueue_shared_job(text, jsonb, text) is
   'Enqueues a job without a tenant, and returns its id, even for a bound session, which enqueue_job refuses with '
-  'MJ007. A transaction gets one job for each kind and lock key, with its first payload, and waits for no other '
+  'MJ007. A transaction gets one job for each kind, lock key and payload, and waits for no other '
   'transaction. Call it in a trigger that runs as mdm_owner, after a change to data that tenants share. Errors: MJ003 '
   'unknown or disabled kind, MJ005 invalid argument.';

@@ -420,7 +420,7 @@ def test_a_login_is_not_unbound_by_the_end_of_its_tenant(world: World) -> None:
             world.conn.execute(f"delete from mdm.{gone}", (world.ours,))
 
 
-def test_bound_writers_triggers_enqueue_for_their_tenant(world: World) -> None:
+def test_bound_writers_triggers_enqueue_the_platforms_jobs(world: World) -> None:
     """What they write needs a job of the platform, for which they may not enqueue."""
     for table in ("aa_outbox_event", "ddm_entity_type", "ddm_entity_type_attribute"):
         world.conn.execute(f"grant select, insert on mdm.{table} to test_mdm_producer")
@@ -440,7 +440,7 @@ def test_bound_writers_triggers_enqueue_for_their_tenant(world: World) -> None:
         for table in ("aa_outbox_event", "ddm_entity_type", "ddm_entity_type_attribute"):
             world.conn.execute(f"revoke all on mdm.{table} from test_mdm_producer")
     enqueued = world.conn.execute("select job_kind, tenant_id from mdm.aa_job order by id").fetchall()
-    assert enqueued == [(kind, world.ours) for kind in ("outbox_dispatch", "gin_backfill", "index_sync")]
+    assert enqueued == [("outbox_dispatch", world.ours), ("gin_backfill", None), ("index_sync", None)]
 
 
 def test_bound_worker_posts_its_tenants_webhooks_only(world: World) -> None:

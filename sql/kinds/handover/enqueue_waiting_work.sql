@@ -36,7 +36,7 @@ begin
       select from mdm._open_payloads('virus_scan') o (payload) where o.payload ->> 'attachment_id' = a.id::text);
   get diagnostics v_scans = row_count;
 
-  perform mdm._enqueue_for_platform(w.job_kind, w.payload, 'ddm_entity')
+  perform mdm.enqueue_shared_job(w.job_kind, w.payload, 'ddm_entity')
   from (
     select 'index_sync', jsonb_build_object('entity_type_id', a.entity_type_id, 'attribute_key', a.attribute_key)
     from mdm.ddm_entity_type_attribute a

@@ -197,13 +197,19 @@ def test_rule_is_inlined_to_a_condition_or_to_nothing(conn):
 
 def test_open_session_notices_that_the_column_comes_and_goes(conn, tenant):
     thing = make_type(conn, searchable=["name"])
-    jobs = "select count(*) from mdm.aa_job where job_kind = 'index_sync'"
+
+    def take_jobs():
+        """Count and delete them, because a transaction gets only one for each attribute."""
+        return conn.execute("delete from mdm.aa_job where job_kind = 'index_sync'").rowcount
+
     conn.execute("update mdm.ddm_entity_type_attribute set name = 'x'; update mdm.ddm_entity_type set name = 'x'")
+    assert take_jobs() == 1
     with conn.transaction(force_rollback=True):
         conn.execute(SOFT_TYPES)
         delete_type(conn, thing)
+        assert take_jobs() == 1
         delete_attribute(conn, "name")
-        assert value(conn, jobs) == 3
+        assert take_jobs() == 1
         conn.execute("alter table mdm.ddm_entity_type_attribute drop deleted_at")
         conn.execute("update mdm.ddm_entity_type_attribute set sortable = true")
-        assert value(conn, jobs) == 4
+        assert take_jobs() == 1

@@ -6,7 +6,9 @@ from factories.attachments import attach
 from factories.entities import make_type
 from factories.jobs import claim_one, make_tenant, value
 
-JOBS = """select job_kind, tenant_id, payload, idempotency_key, lock_key from mdm.aa_job
+# The key of a job without a tenant names its transaction.
+JOBS = """select job_kind, tenant_id, payload, case when tenant_id is not null then idempotency_key end, lock_key
+    from mdm.aa_job
     where job_kind <> 'reindex' order by job_kind, id"""
 NOTHING = {"imports": 0, "scans": 0, "indexes": 0}
 

@@ -7,6 +7,7 @@ from uuid import UUID
 
 import pytest
 
+from factories.dashboard import bind
 from factories.entities import make_type
 from factories.jobs import Connection, audit, rows, value
 
@@ -95,3 +96,16 @@ def test_two_stewards_do_not_wait_for_each_other(conn: Connection, connect: Any,
     conn.execute("update mdm.ddm_entity_type_attribute set sortable = true where attribute_key = 'note'")
     first.commit()
     assert len(jobs_of(conn)) == 2
+
+
+def test_bound_editor_enqueues_a_job_without_a_tenant_for_each_attribute(
+    conn: Connection, thing: UUID, tenant: UUID
+) -> None:
+    bind(conn, conn.info.user, tenant)
+    with conn.transaction():
+        for sortable in True, False, True:
+            conn.execute("update mdm.ddm_entity_type_attribute set sortable = %s", [sortable])
+    assert rows(conn, "select distinct tenant_id, lock_key from mdm.aa_job") == [
+        {"tenant_id": None, "lock_key": "ddm_entity"}
+    ]
+    assert sorted(jobs_of(conn)) == [("index_sync", thing, "name"), ("index_sync", thing, "note")]
