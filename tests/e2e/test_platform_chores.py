@@ -13,11 +13,6 @@ from runnerkit import run
 VECTOR_TRIGGER = """
     create trigger ddm_entity_search_vector before insert or update on mdm.ddm_entity
     for each row execute function mdm._set_search_vector('if changed')"""
-INVOKER_VIEW = """
-    alter view mdm.aa_email_suppression set (security_invoker);
-    grant select on mdm.blocked_recipient to mdm_owner;
-    create policy jobs on mdm.blocked_recipient to mdm_owner using (true);
-"""
 FEED = "select mdm.feed_outbox('mdm.platform_outbox_event', 'topic, object_type, object_id, payload')"
 OWN_TABLES = "select relname from pg_class where relkind = 'r' and relowner::regrole::text ~ '^platform'"
 UPLOAD = f"insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes) values ({NORD}, 'good', 4)"
@@ -27,9 +22,7 @@ UPLOAD = f"insert into mdm.ddm_attachment (tenant_id, storage_key, size_bytes) v
 def platform(tmp_path):
     with running_platform(tmp_path) as platform:
         platform.follow(ROLES)
-        files = Files([*ADOPTION, *search_vectors()])
-        files.texts["prepare.sql"] += INVOKER_VIEW
-        files.rehearse(platform)
+        Files([*ADOPTION, *search_vectors()]).rehearse(platform)
         platform.add_operators()
         platform.execute(platform.dsn(INSTALLER), VECTOR_TRIGGER)
         yield platform
