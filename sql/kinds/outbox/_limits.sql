@@ -24,6 +24,7 @@ begin
     left join mdm.aa_job_shared_limit s on s.name = k.shared_limit
     cross join unnest(c_tenant_ids) t (id)
     where k.job_kind = 'outbox_dispatch'
+      and (k.tenant_max_running <> '{}' or s.tenant_max_running <> '{}')
       and '0' in (k.tenant_max_running ->> t.id::text, s.tenant_max_running ->> t.id::text)) l
   group by l.tenant_id;
 end
@@ -99,21 +100,5 @@ begin
   cross join unnest(l.event_ids, l.endpoint_ids, l.times) with ordinality d (event_id, endpoint_id, available_at, turn)
   order by 4
   limit c_limit;
-end
-$$;
-
--- Returns the seconds until a rate allows the next post of one of these tenants, or NULL unless a rate has run out.
-create or replace function mdm._seconds_to_next_token(p_tenant_ids uuid[])
-returns float8
-language plpgsql
-as $$
-declare
-  v_ready_at timestamptz;
-begin
-  select coalesce(max(t.ready_at) filter (where t.tenant_id is null), min(t.ready_at))
-  into v_ready_at
-  from mdm._webhook_tokens(p_tenant_ids) t
-  where t.tokens = 0;
-  return case when isfinite(v_ready_at) then greatest(date_part('epoch', v_ready_at - clock_timestamp()), 0) end;
 end
 $$;

@@ -8,6 +8,7 @@ returns timestamptz
 language plpgsql
 security definer
 set search_path = pg_catalog, pg_temp
+set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
@@ -57,6 +58,11 @@ begin
       p_tenant_id => case when v_tenant_ids is not null then v_next.tenant_id end,
       p_idempotency_key => 'at-' || v_next.slot, p_on_conflict => 'update',
       p_available_at => to_timestamp(v_next.slot));
+    -- An enqueue for later notifies nobody, and the next poll may come after the bucket is full. An idle runner learns
+    -- the time from its claim.
+    if v_next.payload <> '{}' and current_setting('mdm.notify', true) is distinct from 'off' then
+      perform pg_notify('mdm_jobs', 'outbox_dispatch');
+    end if;
     v_first_at := least(v_first_at, to_timestamp(v_next.slot));
   end loop;
   return v_first_at;

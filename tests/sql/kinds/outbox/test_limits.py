@@ -156,7 +156,9 @@ def test_claims_say_when_the_next_token_comes(conn):
     with conn.transaction():
         store(conn, job, take(conn, job))
         assert 900 < float(value(conn, "select current_setting('mdm.webhook_wait_seconds')")) < 1010
+    conn.execute("listen mdm_jobs")
     assert next_run(conn, job) == next_run(conn, job)
+    assert {one.payload for one in conn.notifies(timeout=0)} == {KIND}
     finish(conn, job)
     with conn.transaction():
         assert claim(conn, KIND) == []
