@@ -310,16 +310,48 @@ def test_platform_with_binding_names_gets_the_rest_and_decides_what_cannot_be_in
     assert platform.column("select recipient from mdm.aa_email_log where subject = 'new'") == ["bob@example.org"]
 
 
+def test_other_shapes_of_the_same_tables_install_without_further_edits(young):
+    young.execute(
+        young.dsn("platform"),
+        """set search_path = mdm;
+        alter table aa_outbox_event drop id, add id bigint generated always as identity primary key, drop status,
+          add status varchar(20) not null default 'pending', add subject_type text, add subject_id text;
+        alter table ddm_entity_type_attribute drop index_status, add index_status text default 'unknown';
+        alter table ddm_entity_type add gin_index_status text check (gin_index_status in ('queued', 'active'));
+        drop type index_status;
+        alter table aa_audit_log add object_id uuid, alter tenant_id set not null, alter payload type json;
+        alter table aa_email_log add job_id uuid not null, add error varchar(100), add template_id uuid not null;
+        alter table aa_email_suppression add lifted_at timestamptz;
+        update aa_consumer set signing_secret = 'a plain secret'""",
+    )
+    file = File(young)
+    assert "$$topic, subject_type, subject_id, body$$" in file.text
+    assert any("whatever its lifted_at" in each for each in file.listed("Proposals"))
+    file.decide(SCAN_DECISION)
+    file.confirm()
+    young.psql(INSTALLER, file.text)
+    labels = {"unknown", "queued", "none", "building", "active", "failed"}
+    assert set(young.column("select unnest(enum_range(null::mdm.index_status))::text")) == labels
+    assert young.column("select secret from mdm.aa_webhook_endpoint") == ["whsec_YSBwbGFpbiBzZWNyZXQ="]
+
+    # The view is a security invoker, so the report also names a missing privilege on its table.
+    young.execute(young.dsn("platform"), "revoke select on mdm.aa_consumer from mdm_owner")
+    assert "grant select on mdm.aa_consumer to mdm_owner;" in run(young.dsn(INSTALLER), "migrate", "--check")[2]
+
+
 def test_what_would_fail_is_an_open_decision_that_names_the_cause(young):
     young.execute(
         young.dsn("platform"),
         """alter table mdm.aa_principal add check (full_name like 'A %');
+        drop index mdm.ddm_entity_tenant_id_entity_type_id_number_idx;
+        create unique index on mdm.ddm_entity (tenant_id, entity_type_id, number) where title <> '';
         create function mdm.sign() returns trigger language plpgsql as $$
           begin new.author_id := current_setting('app.user_id'); return new; end $$;
         create trigger sign before insert on mdm.ddm_entity for each row execute function mdm.sign()""",
     )
     file = File(young)
     assert any("mdm.sign(), which reads app.user_id" in each for each in file.listed("Open decisions"))
+    assert "\n-- create unique index on mdm.ddm_entity (tenant_id, entity_type_id, entity_key) where" in file.text
     [refused] = [each for each in file.listed("Open decisions") if "principals" in each]
     assert "violates check constraint" in refused
     file.decide(SCAN_DECISION)

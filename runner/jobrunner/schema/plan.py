@@ -48,6 +48,7 @@ def plan(dsn: Dsn) -> str:
         webhooks.connect_endpoints(draft)
         _remove_obstacles(draft)
         columns.default_rows_to_pending(draft)
+        columns.explain_suppressions(draft)
         values.replace_session_defaults(draft)
         routines.follow_renames(draft)
         values.add_principals(draft)

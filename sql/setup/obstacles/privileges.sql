@@ -49,6 +49,21 @@ begin
             from unnest(t.columns) n (name)
             left join pg_catalog.pg_attribute a on a.attrelid = c.oid and a.attname = n.name))
       union all
+      -- A security invoker reads its tables as our owner. The installer grants only on the view itself.
+      select t.kinds, t.role, format('%s.%I', b.relnamespace::regnamespace, b.relname), b.relowner, t.privilege,
+        'installation'
+      from on_table t
+      join pg_catalog.pg_class v on v.oid = t.relation and v.relkind = 'v'
+      join pg_options_to_table(v.reloptions) o
+        on case when o.option_name = 'security_invoker' then o.option_value::boolean end
+      join pg_catalog.pg_class b on b.oid <> v.oid and b.relkind <> 'S' and b.oid in (
+        select d.refobjid
+        from pg_catalog.pg_rewrite r
+        join pg_catalog.pg_depend d on d.classid = r.tableoid and d.objid = r.oid and d.refclassid = v.tableoid
+        where r.ev_class = v.oid)
+      where t.privilege = 'select'
+        and has_any_column_privilege(to_regrole(quote_ident(t.role)), b.oid, 'select') is not true
+      union all
       select e -> 'kinds', c_owner, format('sequence %s.%I', c.relnamespace::regnamespace, c.relname), c.relowner,
         'usage', 'installation'
       from jsonb_array_elements(current_setting('mdm.platform')::jsonb) e
@@ -80,7 +95,8 @@ begin
       from lacking l
       group by l.kinds, l.object, l.owner, l.privilege, l.stops)
     select s.kinds,
-      case when c_is_doctor then format('mdm jobs lacks privileges on %s.', s.object)
+      case when c_is_doctor or pg_has_role(s.owner, 'usage')
+        then format('mdm jobs lacks privileges on %s.', s.object)
         else format('%s belongs to %s, and %I may not grant the privileges on it that mdm jobs needs.',
           s.object, s.owner::regrole, current_user)
       end as problem,

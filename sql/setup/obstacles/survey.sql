@@ -6,7 +6,8 @@
 --   cure     statements that remove it without loss, or NULL. They are printed, and never run. They must work as
 --            printed, and one that would take a rule away from the platform is a comment
 --   subject  its cause, and what it concerns, for `jobrunner migrate --plan`. That writes a file for review, and so
---            also proposes what is not safe alone. Without a subject, it takes the cure, or leaves the problem open
+--            also proposes what is not safe alone. Without a cause, it takes the cure, or leaves the problem open
+--   example  a statement that only such a file shows, as one way to settle an open problem
 --   adds     the column that the cure adds, as table.column. Later cures may name it
 --   stops    always; installation, if an upgrade only warns because earlier releases accepted it; or never
 -- `jobrunner migrate --check` runs these files too, possibly on a standby, so they must not write or use temporary

@@ -16,6 +16,8 @@ begin
       case when t.typtype = 'e'
         then array(select format('alter type mdm.%I add value if not exists %L;', t.typname, l) from unnest(m.labels) l)
       end as cure,
+      case when t.typtype <> 'e'
+        then format('alter type mdm.%I rename to %I;', t.typname, 'platform_' || t.typname) end as example,
       case when e ? 'optional' then 'never' else 'installation' end as stops
     from jsonb_array_elements(current_setting('mdm.platform')::jsonb) e
     join pg_catalog.pg_type t on t.oid = (e ->> 'oid')::oid

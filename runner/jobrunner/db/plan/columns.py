@@ -65,7 +65,8 @@ def change_type(draft: Draft, table: Table, need: Need) -> None:
     column, type_name = table.columns[need.name], need.type.split("|")[0]
     where, alter = f"{table.name}.{need.name}", f"alter table {table.sql} alter {column.sql}"
     labels = draft.contract.labels()
-    if type_name in labels and column.labels and not draft.has_type(type_name) and column.type not in labels:
+    is_own_enum = column.labels and column.type.startswith("mdm.") and column.type not in labels
+    if type_name in labels and is_own_enum and not draft.has_type(type_name):
         add_labels(draft, column.type, labels[type_name], new_name=type_name)
         old, new = column.type.removeprefix("mdm."), type_name.removeprefix("mdm.")
         note = f"Type {old} becomes {new}. Your code must use the new name."
@@ -93,14 +94,27 @@ def default_rows_to_pending(draft: Draft) -> None:
         draft.propose(f"alter table {table.sql} alter status set default 'pending';", note=note)
 
 
+def explain_suppressions(draft: Draft) -> None:
+    """A platform's list may keep the entries that it has lifted."""
+    table = draft.table("aa_email_suppression")
+    columns = table.columns.values() if table else ()
+    if ends := [each.name for each in columns if each.family == "B" or (each.family == "D" and not each.is_not_null)]:
+        note = f"Each row of aa_email_suppression blocks mail, whatever its {listed(ends)}. Delete those that you lift."
+        draft.propose(note=note)
+
+
 def _convert_to_enum(draft: Draft, table: Table, column: Column, enum: str) -> None:
-    """Keep every label that the column's checks, default and rows have."""
     checks = draft.rows(CHECKS, table.sql, column.name)
     indexes = draft.rows(PARTIAL_INDEXES, table.sql, column.name)
     default = _constants(column.default or "")
-    stored = draft.value(f"select array_agg(distinct {column.sql}::text) from {table.sql}") or ()
-    own = [*column.labels, *(label for _, check in checks for label in _constants(check)), *default]
-    own += [label for label in stored if label is not None]
+    # All at once, because a transaction cannot use a label that it adds to the enum later.
+    own = [
+        label
+        for name in draft.contract.tables
+        for need in draft.contract.needs(name).values()
+        if need.type == enum and (other := draft.table(name)) and need.name in other.columns
+        for label in _labels_in_use(draft, other, other.columns[need.name])
+    ]
     if draft.has_type(enum):
         add_labels(draft, enum, list(dict.fromkeys(own)))
     alter = f"alter table {table.sql} alter {column.sql}"
@@ -114,6 +128,13 @@ def _convert_to_enum(draft: Draft, table: Table, column: Column, enum: str) -> N
         note=f"{table.name}.{column.name} becomes the enum {enum}, with your labels and ours, which your code must"
         f" expect: {listed(draft.contract.labels()[enum])}.",
     )
+
+
+def _labels_in_use(draft: Draft, table: Table, column: Column) -> list[str]:
+    """Return the values that a column's type, checks, default and rows have."""
+    expressions = [check for _, check in draft.rows(CHECKS, table.sql, column.name)] + [column.default or ""]
+    stored = draft.value(f"select array_agg(distinct {column.sql}::text) from {table.sql}") or ()
+    return [*column.labels, *(label for text in expressions for label in _constants(text)), *filter(None, stored)]
 
 
 def _create_enum(draft: Draft, name: str, own_labels: list[str]) -> list[str]:

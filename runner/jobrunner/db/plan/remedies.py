@@ -55,7 +55,8 @@ def remove(draft: Draft, obstacle: Obstacle) -> None:
         case _ if obstacle["stops"] == "never":
             draft.propose(note=obstacle["problem"])
         case _:
-            draft.ask(obstacle["problem"], *(statement.removeprefix("-- ") for statement in cure))
+            examples = filter(None, [*cure, obstacle.get("example")])
+            draft.ask(obstacle["problem"], *(statement.removeprefix("-- ") for statement in examples))
 
 
 def apply_cure(draft: Draft, statement: str) -> None:

@@ -40,6 +40,7 @@ begin
       'problem', format('mdm.aa_outbox_event has old events that would be posted again (%s where %s). Let your '
         'dispatcher post those that are due, and stop it. Then set dispatched_at in the old ones, which lets our '
         'retention delete them. To keep them, see "Set your own tables aside" in the manual.', v_count, c_is_history),
+      'example', format('update mdm.aa_outbox_event set dispatched_at = created_at where %s;', c_is_history),
       'stops', 'always'))::text, true);
   end if;
 end
