@@ -325,7 +325,7 @@ def test_other_shapes_of_the_same_tables_install_without_further_edits(young):
         update aa_consumer set signing_secret = 'a plain secret'""",
     )
     file = File(young)
-    assert "$$topic, subject_type, subject_id, body$$" in file.text
+    assert "$$topic, coalesce(subject_type::text, 'entity'), subject_id, body$$" in file.text
     assert any("whatever its lifted_at" in each for each in file.listed("Proposals"))
     file.decide(SCAN_DECISION)
     file.confirm()

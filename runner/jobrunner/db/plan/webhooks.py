@@ -13,6 +13,8 @@ OUTBOX: Final = "aa_outbox_event"
 ENDPOINTS: Final = "aa_webhook_endpoint"
 STATUSES: Final = ("pending", "dispatched", "failed")
 CONTENT: Final = (Need("event_type", "text"), Need("payload", "jsonb"))
+# A NULL that our outbox refuses would fail the platform's own insert.
+NEVER_NULL: Final = frozendict({"object_type": "coalesce({}::text, 'entity')", "payload": "coalesce({}, '{{}}')"})
 BASE64_SECRET: Final = (
     "case when starts_with({0}, 'whsec_') then {0}\n"
     "    else 'whsec_' || translate(encode(convert_to({0}, 'UTF8'), 'base64'), chr(10), '') end"
@@ -119,10 +121,14 @@ def _event_values(table: Table) -> list[str]:
         "object_id": ([each for each in ids if each.references] or ids, "null::text"),
         "payload": ([each for each in others if each.family == "json"], "<payload>"),
     }
-    return [
-        column.sql if (column := found.get(name) or _only(possible)) else otherwise
-        for name, (possible, otherwise) in guesses.items()
-    ]
+    values = []
+    for name, (possible, otherwise) in guesses.items():
+        column = found.get(name) or _only(possible)
+        if column and not column.is_not_null and name in NEVER_NULL:
+            values.append(NEVER_NULL[name].format(column.sql))
+        else:
+            values.append(column.sql if column else otherwise)
+    return values
 
 
 def _only(columns: list[Column]) -> Column | None:
