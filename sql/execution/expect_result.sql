@@ -1,8 +1,5 @@
 -- Announces that a job's result may follow its completion: see _pending_results.sql. Writes aa_job_pending_result.
-create or replace function mdm.expect_result(
-  p_job_id bigint,
-  p_lease_no bigint,
-  p_only_if_awaited boolean default false)
+create or replace function mdm.expect_result(p_job_id bigint, p_lease_no bigint)
 returns void
 language plpgsql
 security definer
@@ -19,13 +16,11 @@ begin
   where j.id = p_job_id
     and j.lease_no = p_lease_no
     and j.status::text = 'running'
-    and (p_only_if_awaited is not true
-      or (select true from mdm.aa_job_wait_item i where i.child_id = p_job_id limit 1))
   on conflict do nothing;
 end
 $$;
 
-comment on function mdm.expect_result(bigint, bigint, boolean) is
+comment on function mdm.expect_result(bigint, bigint) is
   'Keeps the waits and batches for a job open after it is done, until save_late_outcomes reports it or its worker is '
   'gone. Call it before finish_job, in the same transaction, and go on sending heartbeats. Does nothing if the lease '
-  'is lost or, with p_only_if_awaited, if nothing waits for the job.';
+  'is lost.';

@@ -1,39 +1,36 @@
 """Tells from a handler's code whether a result may follow `finish`, which has to be known before that commits.
 
-Only then does a job pay for keeping its parents waiting. A late result is stored whatever the answer.
+Only then does a job pay for keeping its parents waiting. Anything but a certain None counts as a value, so that
+unfamiliar code costs time and not a result.
 """
 
+import contextlib
 import dis
-import inspect
-from enum import Enum, auto
+from functools import partial
 from itertools import pairwise
-from types import CodeType
+from types import CodeType, FunctionType, MethodType
+from typing import Any
 
-from jobrunner.job import Handler, traits_of
-
-
-class Returns(Enum):
-    """What a handler's code can return."""
-
-    NOTHING = auto()
-    UNKNOWN = auto()  # it is no function, or a decorator surrounds a function that returns nothing
-    VALUE = auto()
+from jobrunner.job import RESULT_SOURCES
 
 
-def returns_of(handler: Handler) -> Returns:
-    """Return what the application's function behind a handler can return."""
-    function = traits_of(handler).kind_function or handler
-    inner = inspect.unwrap(function)
-    code = getattr(inner, "__code__", None)
-    if not isinstance(code, CodeType):
-        return Returns.UNKNOWN
-    if _returns_value(code):
-        return Returns.VALUE
-    return Returns.NOTHING if inner is function else Returns.UNKNOWN
+def may_return_value(handler: Any) -> bool:
+    """Return False if calling the handler, and awaiting it, can only give None."""
+    sort = type(handler)  # a proxy or a compiled function may deceive `isinstance`
+    if sort is partial:
+        return may_return_value(handler.func)
+    if sort is MethodType:
+        return may_return_value(handler.__func__)
+    if sort is not FunctionType:
+        return type(sort.__call__) is not FunctionType or may_return_value(sort.__call__)
+    if handler in RESULT_SOURCES:
+        return may_return_value(RESULT_SOURCES[handler])
+    if handler.__globals__ is vars(contextlib) and "ContextDecorator." in handler.__code__.co_qualname:
+        return may_return_value(handler.__wrapped__)  # such as Django's @transaction.atomic
+    return _returns_value(handler.__code__)
 
 
 def _returns_value(code: CodeType) -> bool:
-    """Anything but a certain None counts as a value, so that unfamiliar bytecode costs time and not a result."""
     return any(
         instruction.opname.startswith("RETURN_")
         and instruction.opname != "RETURN_GENERATOR"

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from jobrunner.db.queries.process import Kinds
 from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.db.shared import SharedSessions
-from jobrunner.execution.returns import Returns
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.leases import Leases
 from jobrunner.worker.local_rates import LocalRates
@@ -33,6 +32,6 @@ class Runtime:
     login_check: LoginCheck
     rates: LocalRates
     retire_damaged: Callable[[], None]  # no further job starts in this process
-    returns: Callable[[str], Returns]  # what the handler of a kind can return
+    may_return_value: Callable[[str], bool]  # asks about the handler of a kind
     stopping: threading.Event = field(default_factory=threading.Event)  # the shutdown has begun
     stopped: threading.Event = field(default_factory=threading.Event)  # and the grace period is over

@@ -3,6 +3,7 @@
 import functools
 import json
 import threading
+from contextlib import contextmanager
 from decimal import Decimal
 
 import psycopg
@@ -12,9 +13,12 @@ from factories.jobs import enqueue, make_job, make_kind, recover, shorten_ttl, s
 from factories.runners import let_time_pass
 from factories.waits import finish_before_result, resolve, return_late
 from jobrunner import Jobs, WaitFailed
-from jobrunner.execution.returns import Returns, returns_of
+from jobrunner.cli.run.uninstalled import once_installed
+from jobrunner.execution.returns import may_return_value
+from jobrunner.kinds import HANDLERS
 from jobrunner.testing import FakeContext, call, eager, run_due
 from runnerkit import drain, eventually, run, said, serving
+from servers.pgbouncer import pgbouncer, through
 from sessions import background
 
 PENDING = "select count(*) from mdm.aa_job_pending_result"
@@ -251,50 +255,102 @@ def wrapping(function):
     return wrapper
 
 
+@contextmanager
+def surrounding():
+    yield
+
+
+def of_object(function):
+    class Handler:
+        def __call__(self, job, ctx):
+            function(job, ctx)
+
+    return Handler()
+
+
+def of_kind(function):
+    jobs = Jobs()
+
+    @jobs.around
+    def hook(job, ctx):
+        yield
+        return "ignored"
+
+    return jobs.handler(function).handler()
+
+
 @pytest.mark.parametrize("way", ["session", "chunk"])
 @pytest.mark.parametrize(
-    ("is_wrapped", "is_awaited", "pending"), [(False, False, 0), (False, True, 0), (True, False, 0), (True, True, 1)]
+    ("build", "expected"),
+    [
+        (of_kind, None),
+        (functools.partial, None),
+        (of_object, None),
+        (lambda function: of_object(function).__call__, None),
+        (lambda function: of_kind(surrounding()(function)), None),
+        (wrapping, [None]),
+        (lambda function: of_kind(wrapping(function)), [None]),
+        (lambda function: wrapping(of_kind(function)), [None]),
+        (lambda function: functools.partial(surrounding()(wrapping(function))), [None]),
+    ],
+    ids=["kind", "partial", "object", "method", "context", "decorator", "in a kind", "around a kind", "nested"],
 )
-def test_handler_that_returns_nothing_writes_nothing_more(conn, dsn, way, is_wrapped, is_awaited, pending):
-    jobs = Jobs()
+def test_result_is_pending_only_if_one_can_follow(conn, dsn, way, build, expected):
     seen = []
 
-    def child(ctx):
+    def child(job, ctx):
         finish(ctx, dsn, way)
-        seen.append(value(conn, PENDING))
+        seen.append(value(conn, "select mdm.is_result_pending(%s)", job.id))
 
-    kind = jobs.handler(wrapping(child) if is_wrapped else child)
+    job_id = enqueue(conn, "child")
+    drain(dsn, {"child": build(child)})
+    assert seen == [expected is not None]
+    assert result_of(conn, job_id) == expected
 
-    @jobs.handler
-    def parent(ctx):
-        return ctx.wait("child", kind.new())
 
-    job_id = (parent if is_awaited else kind).enqueue(conn)
-    drain(dsn, jobs)
-    assert seen == [pending]
-    assert result_of(conn, job_id) == ([None] if is_wrapped else None)
+def test_built_in_kinds_expect_no_result(dsn):
+    handlers = [once_installed(handler, kind, dsn) for kind, handler in HANDLERS.items()]
+    assert not any(map(may_return_value, handlers))
+
+
+def test_code_that_cannot_be_read_may_return_a_value():
+    class Compiled:
+        __code__ = (lambda: None).__code__
+        __call__ = dict
+
+    assert all(map(may_return_value, [Compiled(), print, dict, functools.cache(lambda job, ctx: None)]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", WAYS)
+def test_parent_gets_the_result_behind_a_pooler(conn, dsn, pg_server, way):
+    with pgbouncer(pg_server.server) as port:
+        jobs, parent = family(through(dsn, port), way, lambda: 7, returns=int)
+        job_id = parent.enqueue(conn)
+        assert drain(through(dsn, port), jobs, pooler=True).done == 2
+    assert result_of(conn, job_id) == "7"
 
 
 @pytest.mark.parametrize("sort", ["def", "async def"])
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
-        ("pass", Returns.NOTHING),
-        ("if a: return\n b()", Returns.NOTHING),
-        ("with a, b:\n  if a: return None\n  b()", Returns.NOTHING),
-        ("try: a()\n except OSError: return\n finally: b()", Returns.NOTHING),
-        ("for each in a:\n  if each: return", Returns.NOTHING),
-        ("def inner(): return 1\n inner()", Returns.NOTHING),
-        ("return 0", Returns.VALUE),
-        ("return 'None'", Returns.VALUE),
-        ("return a or None", Returns.VALUE),
-        ("return b if a else None", Returns.VALUE),
-        ("with a:\n  return b", Returns.VALUE),
-        ("try: return a\n finally: b = None", Returns.VALUE),
+        ("pass", False),
+        ("if a: return\n b()", False),
+        ("with a, b:\n  if a: return None\n  b()", False),
+        ("try: a()\n except OSError: return\n finally: b()", False),
+        ("for each in a:\n  if each: return", False),
+        ("def inner(): return 1\n inner()", False),
+        ("return 0", True),
+        ("return 'None'", True),
+        ("return a or None", True),
+        ("return b if a else None", True),
+        ("with a:\n  return b", True),
+        ("try: return a\n finally: b = None", True),
     ],
 )
 def test_code_shows_whether_a_result_can_follow(sort, body, expected):
     names = {}
     exec(f"{sort} handler(a, b):\n {body}", names)
-    assert returns_of(names["handler"]) is expected
-    assert returns_of(functools.partial(names["handler"])) is Returns.UNKNOWN
+    assert may_return_value(names["handler"]) is expected
+    assert may_return_value(functools.partial(names["handler"])) is expected

@@ -3,7 +3,7 @@
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import call, claim_one, enqueue, make_job, make_kind, recover, value
+from factories.jobs import call, claim_one, enqueue, finish, make_job, make_kind, recover, value
 from factories.runners import disconnect, let_time_pass, register
 from factories.waits import (
     CHILD,
@@ -74,7 +74,7 @@ def test_callback_of_a_batch_waits_for_the_results(conn):
     make_kind(conn, "callback")
     call(conn, "enqueue_batch", jobs=Jsonb([CHILD]), then=Jsonb({"job_kind": "callback"}))
     member = claim_one(conn, "reindex")
-    finish_before_result(conn, member, only_if_awaited=True)
+    finish_before_result(conn, member)
     assert resolve(conn) == 0
     return_late(conn, member, result=1)
     assert resolve(conn) == 1
@@ -104,10 +104,10 @@ def test_explanation_names_the_child_and_no_repair(conn, child):
     assert f"unfinished, including job {child['id']}" in str(details)
 
 
-def test_nothing_is_expected_without_a_lease_or_a_wait(conn):
+def test_nothing_is_expected_without_a_lease(conn):
     job = make_job(conn, "running")
     call(conn, "expect_result", job_id=job["id"], lease_no=job["lease_no"] + 1)
-    finish_before_result(conn, job, only_if_awaited=True)
+    finish(conn, job)
     assert value(conn, PENDING) == 0
     return_late(conn, job, result=7)
     assert result(conn, job) == 7

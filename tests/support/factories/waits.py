@@ -36,10 +36,10 @@ def finish_with(conn: Connection, child: dict[str, Any], result: Any) -> None:
     finish(conn, child)
 
 
-def finish_before_result(conn: Connection, child: dict[str, Any], **options: Any) -> None:
+def finish_before_result(conn: Connection, child: dict[str, Any]) -> None:
     """Finish a job whose handler has yet to return."""
     with conn.transaction():
-        call(conn, "expect_result", job_id=child["id"], lease_no=child["lease_no"], **options)
+        call(conn, "expect_result", job_id=child["id"], lease_no=child["lease_no"])
         finish(conn, child)
 
 

@@ -13,7 +13,7 @@ from typing import cast
 from jobrunner.db.connect import Target
 from jobrunner.db.session import Session
 from jobrunner.errors import SchemaError
-from jobrunner.job import Context, Handler, Job
+from jobrunner.job import RESULT_SOURCES, Context, Handler, Job
 from jobrunner.launcher import reworded
 from jobrunner.logs import event
 from jobrunner.schema import why_no_kinds
@@ -49,4 +49,5 @@ def once_installed(handler: Handler, kind: str, target: Target) -> Handler:
         return await cast("Awaitable[object]", handler(job, ctx))
 
     wrapper: Handler = run_async if iscoroutinefunction(handler) else run
+    RESULT_SOURCES[wrapper] = handler
     return wraps(handler)(wrapper)

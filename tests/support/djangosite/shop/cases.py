@@ -324,6 +324,27 @@ class WithARunner(Workflows, Tasks, TransactionTestCase):
             cursor.execute("select detail from mdm.job_timeline(%s) where event = 'step'", [self.job_id])
             assert cursor.fetchall() == [("order",)]
 
+    def test_result_is_pending_after_an_atomic_handler_only_if_it_returns_one(self):
+        pending = []
+
+        def finish(job, ctx):
+            def note():
+                with connection.cursor() as cursor:
+                    pending.append(cursor.execute("select mdm.is_result_pending(%s)", [job.id]).fetchone()[0])
+
+            transaction.on_commit(note)
+            ctx.finish(connection)
+
+        def workflow(job, ctx):
+            finish(job, ctx)
+            return 7
+
+        assert self.start(transaction.atomic(workflow)).result == 7
+        finish.__name__ = finish.__qualname__ = "workflow"
+        del jobs._kinds["workflow"]
+        assert self.start(transaction.atomic(finish)).status == "done"
+        assert pending == [True, False]
+
     def test_success(self):
         result = tasks.order.enqueue("tea", copies=2)
         drain()
