@@ -69,6 +69,14 @@ def test_number_goes_to_a_child_whichever_runner_takes_a_turn(fleet):
     cases = [*product(TURNS, HANDED_ON, (False, True))]
     ids = fleet.run([(turns, "hand_on", {"case": case, "from_child": source}) for turns, case, source in cases])
 
+    # Only a workflow that began on a new runner is refused, and only where its child would get text.
+    dead = {
+        job_id: case for case, job_id in zip(cases, ids, strict=True) if job(fleet.conn, job_id)["status"] != "done"
+    }
+    assert {*dead.values()} == {*product(("non", "nno", "nnn"), ("price, unannotated", "dict"), (False, True))}
+    assert all("would arrive as text" in fleet.effects(job_id)[0] for job_id in dead)
+    fleet.replay(dead, REPAIRED="1")
+
     found = dict(zip(cases, map(fleet.effects, ids), strict=True))
     assert found == {
         (turns, case, from_child): (

@@ -1,6 +1,5 @@
 """A step's value and a child's result keep their Decimals, and their integer and Decimal keys."""
 
-import asyncio
 import json
 import warnings
 from collections.abc import Hashable, Mapping
@@ -27,6 +26,7 @@ from factories.jobs import make_kind, value
 from jobrunner import Jobs, PayloadWarning, PermanentError, Signal, WaitFailed
 from jobrunner.errors import NumberAsText
 from jobrunner.execution.outcome import places_in, to_json
+from jobrunner.job import CURRENT_RUN
 from jobrunner.payload.decoding import loads_as_jsonb
 from jobrunner.payload.places import restored
 from jobrunner.testing import FakeContext, call, run_due
@@ -349,12 +349,13 @@ def test_step_that_runs_again_loses_the_places_of_its_old_value(shop):
     assert shop.replay().result == "11"
 
 
-def handed_on(annotation, returned, pick=lambda found: found, returns=None):
+def handed_on(annotation, returned, pick=lambda found: found, returns=None, *, began_with_text=False):
     """Return the argument that a job gets stored for what `pick` takes from a step's value, and the warnings."""
 
     def child(argument): ...
 
     def parent(ctx):
+        CURRENT_RUN.get()._get_history().numbers.began_with_text = began_with_text
         return kind.new(pick(ctx.step("value", lambda: returned, returns=returns)))["payload"]
 
     child.__annotations__ = {"argument": annotation}
@@ -395,13 +396,13 @@ def test_number_is_converted_for_a_child_without_a_warning(annotation, returned,
         (set, [PRICE], set, ["9.90"]),
         (Pair, PRICE, lambda price: Pair("a", price), ["a", "9.90"]),
         (Holder, PRICE, lambda price: Holder(price, price), {"anything": "9.90", "share": 9.9}),
-        (dict, {7: 7, 8: 1}, dict, {"7": 7, "8": 1}),
-        (dict, {7: 7, 8: 0}, lambda stock: {sku: count for sku, count in stock.items() if count}, {"7": 7}),
-        (dict, {PRICE: 1}, dict, {"9.90": 1}),
+        (dict, PRICE, lambda price: {price: 1}, {"9.90": 1}),
     ],
 )
-def test_number_that_would_be_refused_goes_to_a_child_as_text_with_a_warning(annotation, returned, pick, stored):
-    argument, [warning] = handed_on(annotation, returned, pick)
+def test_decimal_goes_to_a_child_as_text_only_in_a_workflow_that_began_with_text(annotation, returned, pick, stored):
+    with pytest.raises(TypeError, match="would arrive"):
+        handed_on(annotation, returned, pick)
+    argument, [warning] = handed_on(annotation, returned, pick, began_with_text=True)
     assert argument == stored
     assert "argument has a number from a step or child, which would arrive as text: annotate it" in warning
 
@@ -419,7 +420,7 @@ def test_number_that_would_be_refused_goes_to_a_child_as_text_with_a_warning(ann
 )
 def test_other_numbers_are_still_refused_as_arguments(returned, pick, returns):
     with pytest.raises(NumberAsText):
-        handed_on(Any, returned, pick, returns)
+        handed_on(Any, returned, pick, returns, began_with_text=True)
 
 
 def test_refused_number_stops_the_job_even_if_it_catches_the_error(shop):
@@ -436,21 +437,51 @@ def test_refused_number_stops_the_job_even_if_it_catches_the_error(shop):
     assert value(shop.conn, "select mdm._needs_repair(%s)", shop.job_id)
 
 
-@pytest.mark.filterwarnings("ignore::jobrunner.PayloadWarning")
-@pytest.mark.parametrize("shop", ["runner"], indirect=True)
-def test_number_from_a_step_in_a_thread_or_task_goes_to_a_child(shop):
-    def charge(amount):
-        return amount
+@pytest.mark.parametrize("has_waited", [False, True])
+@pytest.mark.parametrize("returned", [PRICE, {7: 12}])
+def test_number_that_a_child_would_get_as_text_stops_its_parent_until_it_is_annotated(shop, returned, has_waited):
+    def double(found):
+        return (found.get(7, 0) if isinstance(found, dict) else found) * 2
 
     def bill(ctx):
+        if has_waited:
+            ctx.sleep("embargo", 0)
+        return ctx.wait("double", child.new(ctx.step("value", lambda: returned)))
+
+    child = shop.define(double)
+    assert "would arrive as text: annotate it as" in shop.run(bill).last_error
+    assert value(shop.conn, "select mdm._needs_repair(%s)", shop.job_id)
+
+    double.__annotations__ = {"found": Decimal | dict[int, int]}
+    shop.jobs = Jobs(max_attempts=1)
+    child = shop.jobs.handler(double)
+    shop.jobs.handler(bill)
+    assert shop.replay().result == ("19.80" if returned == PRICE else 24)
+
+
+@pytest.mark.filterwarnings("ignore::jobrunner.PayloadWarning")
+@pytest.mark.parametrize("shop", ["runner"], indirect=True)
+@pytest.mark.parametrize("began_with_text", [False, True])
+def test_workflow_keeps_the_keys_with_which_it_began_also_in_its_threads(shop, began_with_text):
+    def look_up(stock, sku, price):
+        return [stock.get(sku, 0), sku, price]
+
+    if not began_with_text:
+        look_up.__annotations__ = {"stock": dict[int, int], "price": Decimal}
+
+    def quote():
+        return {7: PRICE}
+
+    def bill(ctx):
+        ctx.wait("upgrade", Signal("upgrade"))
         with ThreadPoolExecutor() as threads:
-            price = threads.submit(ctx.step, "price", lambda: PRICE).result()
-        return ctx.wait("charge", child.new(price))
+            stock = threads.submit(ctx.step, "stock", lambda: {7: 12}).result()
+            [(sku, price)] = threads.submit(ctx.wait, "quote", quoting.new()).result().items()
+        return ctx.wait("look up", child.new(stock, sku, price))
 
-    async def bill_async(ctx):
-        [price] = await asyncio.gather(ctx.step("price", lambda: PRICE))
-        return await ctx.wait("charge", child.new(price))
-
-    child = shop.define(charge)
-    assert shop.run(bill).result == "9.90"
-    assert shop.run(bill_async).result == "9.90"
+    child, quoting = shop.define(look_up), shop.define(quote)
+    shop.run(bill)
+    if began_with_text:
+        shop.conn.execute("update mdm.aa_job_wait set note = note - 'numbers'")
+    sql_call(shop.conn, "put_signal", key="upgrade", value=Jsonb(1))
+    assert shop.go_on().result == [12, "7" if began_with_text else 7, "9.90"]

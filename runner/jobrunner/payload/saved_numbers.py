@@ -1,39 +1,47 @@
-"""Remembers the numbers that a run has got from steps and children, without naming their type.
+"""Remembers the numbers that a run has got from steps and children, all of which are text to a runner of 0.18.0.
 
-A runner of 0.18.0 has each of them as text, and hands that on to other jobs. A workflow may have begun on such a
-runner, or may continue on one. So both forms must pass as an argument, and must identify the same job in a list.
+A workflow that began to wait on such a runner must be able to end: its keys stay text, and it may hand its Decimals on
+as text. Any workflow may continue on one, so both forms identify the same job in a list.
 """
 
 import json
-from collections.abc import Collection
 from copy import copy
 from dataclasses import dataclass, field, fields, is_dataclass
 from decimal import Decimal
-from itertools import chain
 from operator import is_
 from typing import Any
 
-from jobrunner.job import CURRENT_RUN, Run
+from jobrunner.job import CURRENT_RUN
 from jobrunner.payload.encoding import DICTS, dump
-lazy from jobrunner.payload.places import Number
+from jobrunner.payload.places import Number, Places, restored
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class SavedNumbers:
     """A Decimal is known by its identity, so that a computed one does not count. An integer key has only its value."""
 
     decimals: dict[int, Decimal] = field(default_factory=dict)
     keys: set[int] = field(default_factory=set)
+    began_with_text: bool = False
+
+    def __bool__(self) -> bool:
+        return bool(self.decimals or self.keys)
+
+    def restore(self, value: Any, places: Places) -> Any:
+        """Return a JSON value with its numbers, and remember them."""
+        numbers: list[Number] = []
+        value = restored(value, places, numbers, with_keys=not self.began_with_text)
+        self.decimals.update({id(each): each for each in numbers if isinstance(each, Decimal)})
+        self.keys.update({each for each in numbers if isinstance(each, int)})
+        return value
 
     def as_text(self, value: Any) -> Any:
-        """Return a copy of an argument with these Decimals and keys as text, or itself if it has none."""
+        """Return a copy of an argument with these Decimals as text, or itself if it has none."""
         if id(value) in self.decimals:
             return str(value)
         if isinstance(value, DICTS):
-            pairs = [(str(key) if type(key) is int and key in self.keys else key, each) for key, each in value.items()]
-            pairs = self._all_as_text(pairs) or pairs
-            is_same = all(map(is_, chain(*pairs), chain(*value.items()), strict=True))
-            return value if is_same else dict(pairs)
+            pairs = self._all_as_text([*value.items()])
+            return value if pairs is None else dict(pairs)
         if type(value) in (list, tuple, set, frozenset) or hasattr(type(value), "_make"):
             members = self._all_as_text([*value])
             return value if members is None else getattr(type(value), "_make", type(value))(members)
@@ -60,21 +68,12 @@ class SavedNumbers:
         return found
 
 
-def saved_numbers() -> SavedNumbers | None:
-    """Return those of the current run, if it has any."""
+def saved_numbers() -> SavedNumbers:
+    """Return those of the current run."""
     run = CURRENT_RUN.get()
-    numbers: SavedNumbers | None = run._saved_numbers if run else None
-    return numbers
+    return run._history.numbers if run and run._history else SavedNumbers()
 
 
 def is_saved_key(value: Any) -> bool:
     """Return whether a value equals an integer key that the current run has got from a step or child."""
-    numbers = saved_numbers()
-    return numbers is not None and type(value) is int and value in numbers.keys
-
-
-def remember(run: Run, numbers: list[Number], named_keys: Collection[object]) -> None:
-    """Add restored numbers to those of a run, apart from the keys whose type `returns=` has named."""
-    known = vars(run).setdefault("_saved_numbers", SavedNumbers())  # atomic, because steps may run in threads
-    known.decimals.update({id(each): each for each in numbers if isinstance(each, Decimal)})
-    known.keys.update({each for each in numbers if isinstance(each, int) and each not in named_keys})
+    return type(value) is int and value in saved_numbers().keys

@@ -9,6 +9,7 @@ from typing import Any
 from jobrunner import Jobs, Signal
 
 jobs = Jobs()
+IS_REPAIRED = "REPAIRED" in os.environ
 PRICES = [Decimal("9.90"), Decimal("0.50")]
 STOCK = {7: 12, 9: 7, 10: 1, 11: 0}
 
@@ -19,12 +20,12 @@ class Line:
 
 
 @jobs.handler
-def loose(argument):
+def loose(argument: Decimal if IS_REPAIRED else Any):
     return argument
 
 
 @jobs.handler
-def mapping(argument: dict):
+def mapping(argument: dict[int, int] if IS_REPAIRED else dict):
     return argument
 
 
@@ -106,7 +107,7 @@ def hand_on(job, ctx, case: str, from_child: bool):
 
 
 def _is_typed(job):
-    return job.payload.get("typed") or "REPAIRED" in os.environ
+    return job.payload.get("typed") or IS_REPAIRED
 
 
 @jobs.handler
