@@ -65,6 +65,13 @@ def fleet(server_of, release, connect):
     return Fleet(server, release, connect(dsn=server.dsn()))
 
 
+def test_job_that_had_only_saved_its_step_before_the_upgrade_hands_its_numbers_on(fleet):
+    old, new = fleet.run([(turn, "hand_on_after_a_failure", {}) for turn in "on"])
+    fleet.replay([old, new], RESUMED="1")
+    assert fleet.effects(old) == (["9.90", ["0.50", {"7": 12, "9": 7, "10": 1, "11": 0}]], ["fee", "quote"])
+    assert "would arrive as text" in fleet.effects(new)[0]
+
+
 def test_number_goes_to_a_child_whichever_runner_takes_a_turn(fleet):
     cases = [*product(TURNS, HANDED_ON, (False, True))]
     ids = fleet.run([(turns, "hand_on", {"case": case, "from_child": source}) for turns, case, source in cases])

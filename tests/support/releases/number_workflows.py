@@ -106,6 +106,16 @@ def hand_on(job, ctx, case: str, from_child: bool):
     return results
 
 
+@jobs.handler
+def hand_on_after_a_failure(job, ctx):
+    prices, stock = step(ctx, job, "quote", quote())
+    if "RESUMED" not in os.environ:
+        raise RuntimeError("the shop is down")
+    step(ctx, job, "fee", Decimal("1.00"))
+    first = ctx.wait("price", loose.new(prices[0]))
+    return [first, ctx.wait("again", [loose.new(prices[1]), mapping.new(stock)])]
+
+
 def _is_typed(job):
     return job.payload.get("typed") or IS_REPAIRED
 
