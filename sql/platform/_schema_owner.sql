@@ -75,13 +75,12 @@ as $$
       and a.grantee not in (0, s.relowner, p_role, mdm._owner())),
   -- The platform's relations that we use, and that the role's grant would reach.
   used as (
-    select c.oid, c.relkind, c.relrowsecurity, c.reloptions
+    select c.oid, c.relname, c.relkind, c.relrowsecurity, c.reloptions
     from pg_class c
     where c.relnamespace = 'mdm'::regnamespace
       and c.relkind in ('r', 'p', 'v', 'm')
       and mdm._owner()::oid in (select a.grantee from aclexplode(c.relacl) a)
-      and has_table_privilege(p_role, c.oid, 'select with grant option')
-      and (exists (select from secured) or mdm.active_tenant_setting() is not null))
+      and has_table_privilege(p_role, c.oid, 'select with grant option'))
   select r.reason
   from (
     select 1, format('%s has mdm_producer or mdm_worker, so the application seems to log in as the owner',
@@ -101,6 +100,7 @@ as $$
     where o.relkind <> 'S'
       and has_table_privilege(p_role, o.oid, 'select with grant option')
     union all
+    -- Also without policies, because the grant would remain when the platform adds one.
     select 4, format('a grant on all tables would include %s, a view without security_invoker', u.oid::regclass)
     from used u
     where u.relkind in ('v', 'm')
@@ -109,12 +109,16 @@ as $$
         from pg_options_to_table(u.reloptions) o
         where case when o.option_name = 'security_invoker' then o.option_value::boolean end)
     union all
+    -- If the grants do not tell yet, as in a new database, only the tables that are made for us count as closed.
     select 5, format('a grant on all tables would include %s, which has no row-level security, and which the '
       'application cannot read yet', u.oid::regclass)
     from used u
     where u.relkind in ('r', 'p')
       and not u.relrowsecurity
-      and (select not bool_or(has_table_privilege(w.grantee, u.oid, 'select')) from writer w)) r (place, reason)
+      and (exists (select from secured) or mdm.active_tenant_setting() is not null)
+      and coalesce(
+        (select not bool_or(has_table_privilege(w.grantee, u.oid, 'select')) from writer w),
+        u.relname in ('aa_email_suppression', 'aa_webhook_delivery'))) r (place, reason)
   order by r.place, r.reason
   limit 1;
 $$;

@@ -124,6 +124,7 @@ def test_access_is_withheld_for_as_long_as_something_would_open(adopted):
     for change, reason in {
         "alter view mdm.aa_webhook_endpoint reset (security_invoker)": "aa_webhook_endpoint, a view without",
         unguarded: "aa_email_suppression, which has no row-level security",
+        f"{unguarded}; revoke all on mdm.subscription from {APP}": "aa_email_suppression, which has no",
         f"grant mdm_producer to {OWNER}": f"{OWNER} has mdm_producer",
         f"grant {OWNER} to {APP}": f"{APP} has mdm_producer",
         f"grant mdm_platform to {OWNER}": "which belongs to mdm jobs",
@@ -163,6 +164,18 @@ def test_upgrade_keeps_the_grant_failing_until_an_old_view_is_converted(platform
     platform.admin.execute("set role mdm_owner")
     assert platform.admin.execute("update mdm.aa_webhook_endpoint set enabled = not enabled").rowcount == 2
     platform.admin.execute("reset role")
+
+
+def test_grant_opens_no_view_that_would_bypass_a_later_policy(platform):
+    platform.owner.execute("""
+        drop function mdm.tenant_setting;
+        alter table mdm.subscription disable row level security;
+        alter table mdm.aa_email_suppression disable row level security""")
+    schema.migrate(platform.dsn)
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        grant_on_all_tables(platform.login(OWNER), APP)
+    platform.owner.execute(AS_INVOKER)
+    assert platform.admit() is None
 
 
 def test_diff_proposes_only_the_platforms_own_changes(platform):
