@@ -9,9 +9,14 @@ begin
   if new.status is distinct from 'pending' then
     return null;
   end if;
-  -- An edit of a waiting import keeps its place in the order. An update that changes nothing asks for the job again.
-  if old.status = 'pending' and to_jsonb(old) - 'updated_at' <> to_jsonb(new) - 'updated_at' then
-    return null;
+  -- An edit must not revive a cancelled job, whereas an update that changes nothing asks for the job again. A platform's
+  -- trigger can make that look like an edit, so an import that was never submitted gets its job either way.
+  if old.status = 'pending' then
+    if exists (select from mdm.aa_import_state s where s.import_id = new.id and s.job_id is not null and not s.is_done)
+      and to_jsonb(old) - 'updated_at' <> to_jsonb(new) - 'updated_at'
+    then
+      return null;
+    end if;
   end if;
   if mdm._is_enabled('bulk_import') then
     perform mdm._require_own_type(new.entity_type_id);

@@ -63,6 +63,23 @@ def test_only_setting_a_waiting_import_to_pending_enqueues_it_again(conn, change
     assert value(conn, "select count(*) from mdm.aa_job where status = 'pending'") == jobs
 
 
+def test_import_without_a_job_is_enqueued_although_the_platform_counts_versions(platform):
+    platform.execute("""
+        alter table mdm.aa_import add version int not null default 1;
+        create function public.count_version() returns trigger language plpgsql
+          as 'begin new.version := old.version + 1; return new; end';
+        create trigger count_version before update on mdm.aa_import
+          for each row execute function public.count_version();
+        update mdm.aa_job_kind set enabled = false where job_kind = 'bulk_import'""")
+    platform.execute(
+        "insert into mdm.aa_import (tenant_id, entity_type_id) values (%s, %s)",
+        [make_tenant(platform), make_type(platform)],
+    )
+    platform.execute("update mdm.aa_job_kind set enabled = true where job_kind = 'bulk_import'")
+    platform.execute("update mdm.aa_import set status = 'pending' where status = 'pending'")
+    assert value(platform, "select count(*) from mdm.aa_job where job_kind = 'bulk_import'") == 1
+
+
 def test_other_update_of_a_pending_attachment_enqueues_nothing(conn):
     attach(conn, make_tenant(conn), "a.txt", 3)
     conn.execute("update mdm.ddm_attachment set virus_scan_result = 'waiting'")
