@@ -147,6 +147,34 @@ def test_feed_is_checked_without_privileges_on_its_table(platform, change, error
     assert (error or "") in "".join(found)
 
 
+def test_key_that_outgrows_an_old_feed_is_reported_until_the_call_is_repeated(platform):
+    platform.execute("""
+        alter function mdm.copy_fed_events() set plpgsql_check.profiler = off;
+        alter table mdm.aa_outbox_event add platform_event_id int""")
+    platform.execute(OUTBOX.replace("id uuid default gen_random_uuid()", "id int"))
+    assert problems(platform) == []
+    platform.execute("alter table public.outbox alter id type bigint")
+    assert "platform_event_id" in "".join(problems(platform))
+
+    platform.execute(OUTBOX.split(";")[-1])
+    assert problems(platform) == []
+    insert = "insert into public.outbox (id, tenant_id, topic, body) values (5000000000, %s, 'a', '{}')"
+    platform.execute(insert, [make_tenant(platform)])
+    platform.execute("update mdm.aa_outbox_event set dispatched_at = now()")
+    assert value(platform, "select status::text from public.outbox") == "dispatched"
+
+
+def test_dropped_vector_function_is_reported_until_another_is_chosen(platform):
+    platform.execute("""
+        create function public.empty(e mdm.ddm_entity, keys text[]) returns tsvector language sql
+          as $$ select ''::tsvector $$;
+        select mdm.set_search_vector_function('public.empty');
+        drop function public.empty cascade""")
+    assert "search vectors was dropped" in "".join(problems(platform))
+    platform.execute("select mdm.set_search_vector_function(null)")
+    assert problems(platform) == []
+
+
 def test_mandatory_column_behind_a_view_of_the_audit_log_is_found_by_any_login(platform):
     platform.execute(AUDIT_VIEW)
     assert problems(platform) == []

@@ -74,16 +74,29 @@ def find_failing_writes(conn: Connection) -> Iterator[tuple[str, str]]:
             names = ", ".join(missing)
             yield f"writes to {trigger.table} fail, because trigger {trigger.name} reads the missing {names}", UNDO
     feed = next((each for each in triggers if each.function == "copy_fed_events"), None)
-    if feed and (error := _feed_error(conn, feed)):
+    if feed and platform_writes.has_outgrown_key(conn):
         yield (
-            f"{feed.table} no longer fits its feed, so writing or dispatching its events fails: {error}",
-            "undo the change, or have the installer call mdm.feed_outbox with the new names:"
+            f"writes to {feed.table} fail once an id is too large for mdm.aa_outbox_event.platform_event_id",
+            "stop the runners, and have the installer repeat mdm.feed_outbox, which rewrites our outbox:"
             " see docs/built-in-jobs/platform-tables.md#feed-the-outbox",
+        )
+    if platform_writes.has_lost_vector_function(conn):
+        yield (
+            "the registered function for search vectors was dropped, so writes to entities fail or get other vectors",
+            "have the installer call mdm.set_search_vector_function:"
+            " see docs/built-in-jobs/reindexing.md#use-your-own-search-vectors",
         )
     if error := _audit_error(conn):
         yield (
             f"enqueueing fails, because the audit log refuses our entries: {error}",
             "undo the change, or see docs/built-in-jobs/platform-recipes.md#mandatory-columns",
+        )
+    # Last, because a login that may not use the table's schema gets no further.
+    if feed and (error := _feed_error(conn, feed)):
+        yield (
+            f"{feed.table} no longer fits its feed, so writing or dispatching its events fails: {error}",
+            "undo the change, or have the installer call mdm.feed_outbox with the new names:"
+            " see docs/built-in-jobs/platform-tables.md#feed-the-outbox",
         )
 
 

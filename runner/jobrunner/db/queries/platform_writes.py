@@ -52,6 +52,26 @@ HIDDEN_AUDIT_COLUMNS: Final = """
         where g.tgrelid = v.oid
           or g.tgrelid = c.oid and strpos(lower(p.prosrc || encode(g.tgargs, 'escape')), lower(a.attname)) > 0)"""
 
+# Before 0.19.0, a feed gave platform_event_id the very type of the platform's key.
+OUTGROWN_KEY: Final = """
+    select exists (
+      select
+      from pg_catalog.pg_trigger t
+      join pg_catalog.pg_attribute id on id.attrelid = t.tgrelid and id.attname = 'id'
+      join pg_catalog.pg_class o on o.relnamespace = to_regnamespace('mdm') and o.relname = 'aa_outbox_event'
+      join pg_catalog.pg_attribute ours on ours.attrelid = o.oid and ours.attname = 'platform_event_id'
+      where t.tgname = 'mdm_feed_outbox'
+        and ours.atttypid in ('int2'::regtype, 'int4'::regtype)
+        and id.atttypid not in ('int2'::regtype, ours.atttypid))"""
+# DROP FUNCTION ... CASCADE takes the operator along, and leaves the function that uses it.
+LOST_VECTOR_FUNCTION: Final = """
+    select exists (
+      select
+      from pg_catalog.pg_proc p
+      where p.pronamespace = to_regnamespace('mdm') and p.proname = '_search_vector' and strpos(p.prosrc, '@>>') > 0
+        and not exists (
+          select from pg_catalog.pg_operator o where o.oprnamespace = p.pronamespace and o.oprname = '@>>'))"""
+
 
 class Trigger(NamedTuple):
     """An enabled trigger that calls a function of schema mdm."""
@@ -76,6 +96,16 @@ def columns(conn: Connection, table: str) -> set[str]:
 def vector_columns(conn: Connection) -> set[str]:
     """Return the columns that the registered function for search vectors names."""
     return {name for (name,) in conn.execute(VECTOR_COLUMNS)}
+
+
+def has_lost_vector_function(conn: Connection) -> bool:
+    """Return whether the registered function for search vectors is gone."""
+    return bool(scalar(conn, LOST_VECTOR_FUNCTION))
+
+
+def has_outgrown_key(conn: Connection) -> bool:
+    """Return whether the key of the outbox that feeds ours is wider than our copy of that key."""
+    return bool(scalar(conn, OUTGROWN_KEY))
 
 
 def hidden_audit_columns(conn: Connection) -> list[str]:

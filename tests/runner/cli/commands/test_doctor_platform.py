@@ -90,6 +90,16 @@ def test_audit_log_that_refuses_an_enqueue_fails_without_jobs(platform, fresh_ds
     assert failure.startswith("fail the engine: column mdm.aa_audit_log.origin is mandatory")
 
 
+def test_feed_in_a_schema_that_the_login_may_not_use_is_skipped(platform, fresh_dsn):
+    platform.execute("""
+        create schema shop;
+        grant usage on schema shop to mdm_owner;
+        create table shop.outbox (id int, tenant_id uuid, status text, payload jsonb);
+        select mdm.feed_outbox('shop.outbox', $$'changed', 'order', id, payload$$)""")
+    [finding] = found_by("writes", fresh_dsn)
+    assert finding.startswith("skipped not checked: permission denied for schema shop")
+
+
 def test_lost_label_and_grant_are_found_even_by_a_login_that_could_restore_them(platform, fresh_dsn):
     platform.execute(
         """alter type mdm.audit_action rename value 'email_sent' to 'mailed';
