@@ -75,7 +75,7 @@ as $$
       and a.grantee not in (0, s.relowner, p_role, mdm._owner())),
   -- The platform's relations that we use, and that the role's grant would reach.
   used as (
-    select c.oid, c.relname, c.relkind, c.relrowsecurity, c.reloptions
+    select c.oid, c.relkind, c.relrowsecurity, c.reloptions
     from pg_class c
     where c.relnamespace = 'mdm'::regnamespace
       and c.relkind in ('r', 'p', 'v', 'm')
@@ -109,7 +109,7 @@ as $$
         from pg_options_to_table(u.reloptions) o
         where case when o.option_name = 'security_invoker' then o.option_value::boolean end)
     union all
-    -- If the grants do not tell yet, as in a new database, only the tables that are made for us count as closed.
+    -- If the grants do not tell yet, as in a new database, a table with tenants' rows counts as closed.
     select 5, format('a grant on all tables would include %s, which has no row-level security, and which the '
       'application cannot read yet', u.oid::regclass)
     from used u
@@ -118,7 +118,9 @@ as $$
       and (exists (select from secured) or mdm.active_tenant_setting() is not null)
       and coalesce(
         (select not bool_or(has_table_privilege(w.grantee, u.oid, 'select')) from writer w),
-        u.relname in ('aa_email_suppression', 'aa_webhook_delivery'))) r (place, reason)
+        exists (select from secured, pg_attribute a where a.attrelid = u.oid and a.attname = 'tenant_id')
+          or exists (select from pg_constraint k join secured s on s.oid = k.confrelid where k.conrelid = u.oid))
+    ) r (place, reason)
   order by r.place, r.reason
   limit 1;
 $$;
