@@ -9,8 +9,8 @@ begin
   if new.status is distinct from 'pending' then
     return null;
   end if;
-  -- An edit must not revive a cancelled job, whereas an update that changes nothing asks for the job again. A platform's
-  -- trigger can make that look like an edit, so an import that was never submitted gets its job either way.
+  -- An edit must not revive a cancelled job, whereas an update that changes nothing asks for the job again.
+  -- A platform's trigger can make that look like an edit, so an import that was never submitted gets a job either way.
   if old.status = 'pending' then
     if exists (select from mdm.aa_import_state s where s.import_id = new.id and s.job_id is not null and not s.is_done)
       and to_jsonb(old) - 'updated_at' <> to_jsonb(new) - 'updated_at'
