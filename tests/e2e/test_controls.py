@@ -22,7 +22,7 @@ from factories.entities import add_entities, make_stale, make_type
 from factories.jobs import Connection, call, enqueue, make_tenant, rows, value
 from factories.outbox import make_endpoint, make_events
 from factories.uploads import upload_many
-from runnerkit import TERM, eventually, jobrunner
+from runnerkit import jobrunner
 from servers.cluster import ROOT
 
 PAGE = ROOT / "docs" / "reference" / "spec-map.md"
@@ -30,8 +30,6 @@ ALL = 2  # the units of each work that each tenant requests
 BURST = 1
 EDITOR = "test_mdm_producer"
 WEBHOOKS = "outbox_dispatch"
-RUNNING_OR_DUE = """select from mdm.aa_job
-    where job_kind = %s and (status = 'running' or status = 'pending' and available_at <= now())"""
 
 
 @dataclass(frozen=True)
@@ -252,12 +250,7 @@ def test_control_has_the_promised_effect_on_every_kind(control, fresh_dsn, tenan
         jobrunner(worker, "--kinds", WEBHOOKS, "--drain", *options, **environ) as posting,
         jobrunner(worker, "--kinds", ",".join(kinds - {WEBHOOKS}), "--drain", *options, **environ) as others,
     ):
-        if control in ("Tenant's rate", "`--cap`"):  # a drain waits for the tokens of webhooks, however long that takes
-            eventually(lambda: not rows(conn, RUNNING_OR_DUE, WEBHOOKS))
-            posting.signal(TERM)
-            posting.end()
-        else:
-            assert posting.end() == 0
+        assert posting.end() == 0
         assert others.end() == 0
         log = posting.log + others.log
     assert rows(conn, "select job_kind, last_error from mdm.aa_job where status = 'dlq'") == []

@@ -4,7 +4,7 @@ import json
 from uuid import uuid4
 
 from factories.jobs import call, claim, enqueue, finish, rows, value
-from factories.outbox import due_jobs, limit_webhooks, make_event, make_subscriber, store, take
+from factories.outbox import due_jobs, limit_webhooks, make_event, make_events, make_subscriber, store, take
 
 KIND = "outbox_dispatch"
 
@@ -130,8 +130,62 @@ def test_locked_outbox_does_not_stop_the_claims_of_other_kinds(conn, connect):
 def test_worker_that_keeps_polling_does_not_search_at_every_claim(conn):
     tenant = make_subscriber(conn, "acme")
     worker = register(conn, tenant)
+    assert claim(conn, KIND, floor={}, **worker) == []
     make_event(conn, tenant)
     conn.execute("select set_config('mdm.shared_work_at', (extract(epoch from now()) + 9)::text, false)")
     assert claim(conn, KIND, floor={}, **worker) == []
     assert value(conn, "select count(*) from mdm.aa_job where tenant_id is not null") == 0
     assert len(claim(conn, KIND, **worker)) == 1
+
+
+def test_workers_that_share_a_poolers_session_each_get_their_search(conn):
+    idle, busy = make_subscriber(conn, "idle"), make_subscriber(conn, "busy")
+    make_event(conn, busy)
+    assert claim(conn, KIND, floor={}, **register(conn, idle)) == []
+    assert len(claim(conn, KIND, floor={}, **register(conn, busy))) == 1
+
+
+def test_worker_gets_no_second_job_for_the_work_of_its_first(conn):
+    tenant = make_subscriber(conn, "acme")
+    worker = register(conn, tenant)
+    make_event(conn, tenant)
+    assert len(claim(conn, KIND, **worker)) == 1
+    assert claim(conn, KIND, **worker) == []
+
+
+def test_worker_gets_no_job_while_it_waits_for_its_cap_but_another_does(conn):
+    tenants = [make_subscriber(conn, name) for name in ("first", "second")]
+    for tenant in tenants:
+        make_event(conn, tenant)
+    capped = register(conn, *tenants)
+    [job] = claim(conn, KIND, **capped)
+    with conn.transaction():
+        conn.execute("select set_config('mdm.webhook_cap_seconds', '1000', true)")
+        call(conn, "enqueue_next_dispatch", job_id=job["id"], lease_no=job["lease_no"])
+    finish(conn, job)
+    assert claim(conn, KIND, **capped) == []
+    assert len(drain(conn, register(conn, *tenants))) == 2
+
+
+def test_wait_for_one_tenants_token_does_not_delay_the_workers_other_tenant(conn):
+    paced, free = make_subscriber(conn, "paced", rps=0.001, burst=1), make_subscriber(conn, "free")
+    worker = register(conn, paced, free)
+    make_events(conn, paced, 2)
+    assert drain(conn, worker) == [str(paced)]
+    make_event(conn, free)
+    assert drain(conn, worker) == [str(free)]
+
+
+def test_events_for_an_endpoint_that_is_being_deleted_cause_no_loop(conn, connect):
+    tenant = make_subscriber(conn, "acme")
+    worker = register(conn, tenant)
+    make_event(conn, tenant)
+    other = connect()
+    with other.transaction():
+        other.execute("delete from mdm.aa_webhook_endpoint")
+        [job] = claim(conn, KIND, **worker)
+        assert take(conn, job) == []
+        call(conn, "enqueue_next_dispatch", job_id=job["id"], lease_no=job["lease_no"])
+        finish(conn, job)
+        conn.execute("update mdm.aa_job set available_at = now() + interval '1 minute' where payload ? 'waits_for'")
+        assert claim(conn, KIND, **worker) == []

@@ -150,19 +150,40 @@ def test_single_tokens_of_a_cap_go_to_every_tenant(conn):
 
 
 def test_claims_say_when_the_next_token_comes(conn):
-    tenant = make_subscriber(conn, "acme", rps=SLOW, burst=1)
+    tenant = make_subscriber(conn, "acme", rps=0.01, burst=1)
     make_events(conn, tenant, 2)
     job = claim_one(conn, KIND)
     with conn.transaction():
         store(conn, job, take(conn, job))
-        assert 900 < float(value(conn, "select current_setting('mdm.webhook_wait_seconds')")) < 1010
+        assert 50 < float(value(conn, "select current_setting('mdm.webhook_wait_seconds')")) < 102
     conn.execute("listen mdm_jobs")
     assert next_run(conn, job) == next_run(conn, job)
     assert {one.payload for one in conn.notifies(timeout=0)} == {KIND}
     finish(conn, job)
     with conn.transaction():
         assert claim(conn, KIND) == []
-        assert 900 < value(conn, "select current_setting('mdm.claim_rates')::jsonb")[KIND]["claim_in"] < 1010
+        assert 50 < value(conn, "select current_setting('mdm.claim_rates')::jsonb")[KIND]["claim_in"] < 102
+
+
+def test_distant_token_is_not_reported_so_that_no_drain_waits_for_it(conn):
+    make_events(conn, make_subscriber(conn, "acme", rps=SLOW, burst=1), 2)
+    dispatch(conn)
+    assert due_jobs(conn) == 1
+    with conn.transaction():
+        assert claim(conn, KIND) == []
+        assert not value(conn, "select current_setting('mdm.claim_rates', true)")
+
+
+def test_endpoint_that_is_being_deleted_causes_no_loop_under_a_rate(conn, connect):
+    make_events(conn, make_subscriber(conn, "acme", rps=100), 2)
+    job = claim_one(conn, KIND)
+    store(conn, job, take(conn, job, 1))
+    other = connect()
+    with other.transaction():
+        other.execute("delete from mdm.aa_webhook_endpoint")
+        assert take(conn, job) == []
+        before = value(conn, "select clock_timestamp()")
+        assert (next_run(conn, job) - before).total_seconds() >= 1
 
 
 def test_retry_is_not_reported_as_waiting_for_a_rate(conn):
