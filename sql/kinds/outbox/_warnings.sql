@@ -1,7 +1,7 @@
 -- Returns the tenants whose due deliveries a hold or a rate keeps back, with their number (up to 1,000 an endpoint).
 -- Nothing else shows such a backlog, because no job waits for each of its posts.
 create or replace function mdm._limited_backlogs()
-returns table (tenant_id uuid, is_held boolean, deliveries bigint)
+returns table (tenant_id uuid, is_held boolean, deliveries bigint, is_cut boolean)
 language plpgsql
 set enable_seqscan = off
 set enable_bitmapscan = off
@@ -21,7 +21,7 @@ begin
   limits as materialized (select t.* from mdm._webhook_tokens(array(select w.tenant_id from endpoints w)) t),
   backlogs as (
     select w.tenant_id, min(w.tokens) as tokens, bool_or(w.ready_at = 'infinity') is true as is_held,
-      sum(d.deliveries)::bigint as deliveries
+      sum(d.deliveries)::bigint as deliveries, bool_or(d.is_cut) as is_cut
     from (
       select e.*, l.tokens, l.ready_at
       from endpoints e
@@ -30,7 +30,7 @@ begin
         or exists (select from limits k where k.tenant_id is null)
       offset 0) w
     cross join lateral (
-      select count(*) filter (where f.job_id is null) as deliveries
+      select count(*) filter (where f.job_id is null) as deliveries, count(*) = c_max_count as is_cut
       from (
         select c.job_id
         from mdm.aa_webhook_delivery c
@@ -40,7 +40,7 @@ begin
         order by c.available_at
         limit c_max_count) f) d
     group by w.tenant_id)
-  select b.tenant_id, b.is_held, b.deliveries
+  select b.tenant_id, b.is_held, b.deliveries, b.is_cut
   from (select a.*, sum(a.deliveries) filter (where not a.is_held) over () as of_all_tenants from backlogs a) b
   where b.deliveries > 0
     and (b.deliveries > b.tokens or b.of_all_tenants > (select k.tokens from limits k where k.tenant_id is null));
@@ -86,7 +86,7 @@ as $$
   limit 100)
   union all
   (select case when b.is_held then 'held_deliveries' else 'paced_deliveries' end, b.tenant_id, b.deliveries,
-    format('%s waiting for tenant %s', b.deliveries,
+    format('%s%s waiting for tenant %s', b.deliveries, case when b.is_cut then ' or more' end,
       coalesce((select t.name::text from mdm.aa_tenant t where t.id = b.tenant_id), b.tenant_id::text)),
     concat(case
       when b.is_held then 'A max_running or rate of 0 holds the tenant''s webhooks. Once the reason is gone, lift it'

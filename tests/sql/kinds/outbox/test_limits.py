@@ -228,3 +228,10 @@ def test_maintenance_notices_a_rate_that_the_platform_has_removed(conn):
     conn.execute("update mdm.aa_webhook_delivery set available_at = now() - interval '1 minute'")
     assert value(conn, "select mdm.wake_outbox()") == 1
     assert dispatch(conn) == {str(tenant): 1}
+
+
+def test_backlog_that_was_not_counted_to_its_end_says_so(conn):
+    make_events(conn, make_subscriber(conn, "acme", max_running=0), 1001)
+    dispatch(conn)
+    said = value(conn, "select value from mdm.job_warnings() where name = 'held_deliveries'")
+    assert said == "1000 or more waiting for tenant acme"
