@@ -14,11 +14,19 @@ FAMILIES: Final = frozendict(
     {"text": "S", "name": "S", "int": "N", "bigint": "N", "boolean": "B", "timestamptz": "D", "text[]": "A"}
 )
 COLUMNS: Final = """
+    with key (relation, attnum) as (
+      select i.indrelid, coalesce(min(a.attnum) filter (where a.attname <> 'tenant_id'), min(a.attnum))
+      from pg_index i
+      join pg_attribute a on a.attrelid = i.indrelid and a.attnum = any (i.indkey[:i.indnkeyatts - 1])
+      where i.indisprimary
+      group by 1
+      having count(*) filter (where a.attname <> 'tenant_id') <= 1)
     select c.relname, a.attname, quote_ident(a.attname), format_type(a.atttypid, a.atttypmod),
       case when t.typcategory = 'U' then replace(coalesce(b.typname, t.typname), 'jsonb', 'json')
         else t.typcategory::text end,
       array(select e.enumlabel::text from pg_enum e where e.enumtypid = t.oid order by e.enumsortorder),
       a.attnotnull, pg_get_expr(d.adbin, d.adrelid), a.attgenerated <> '' or a.attidentity <> '',
+      (c.oid, a.attnum) in (table key),
       exists (
         select from pg_index i
         where i.indrelid = c.oid and i.indisunique and not (i.indisprimary and i.indnkeyatts = 1)
@@ -28,7 +36,7 @@ COLUMNS: Final = """
         from pg_constraint k
         join pg_class r on r.oid = k.confrelid
         join pg_attribute f on f.attrelid = r.oid and f.attnum = k.confkey[array_position(k.conkey, a.attnum)]
-        where k.conrelid = c.oid and k.conparentid = 0 and f.attname = 'id'
+        where k.conrelid = c.oid and k.conparentid = 0 and (f.attname = 'id' or (r.oid, f.attnum) in (table key))
         order by 1 limit 1)
     from pg_class c
     join pg_attribute a on a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped
@@ -75,6 +83,7 @@ class Column:
     is_not_null: bool
     default: str | None
     is_generated: bool
+    is_key: bool  # the primary key, alone or with tenant_id
     is_in_unique_index: bool
     references: str | None  # a table's name
 

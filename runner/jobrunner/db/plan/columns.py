@@ -8,7 +8,12 @@ from jobrunner.db.plan.draft import Draft, Part, Rename, listed, literal
 from jobrunner.db.plan.renames import candidates
 
 DEFAULTS: Final = frozendict(
-    {"enabled": " not null default true", "updated_at": " default now()", "boolean": " not null default false"}
+    {
+        "id uuid": " not null default gen_random_uuid()",
+        "enabled boolean": " not null default true",
+        "updated_at timestamptz": " default now()",
+        "boolean": " not null default false",
+    }
 )
 CHECKS: Final = """
     select format('alter table %%s drop constraint %%I;', k.conrelid::regclass, k.conname), pg_get_constraintdef(k.oid)
@@ -37,7 +42,7 @@ def add_labels(draft: Draft, enum: str, labels: list[str], *, new_name: str | No
 def add_column(draft: Draft, table: Table, need: Need) -> None:
     """Add a column for which no rename was found, or ask which one it is."""
     type_name = need.type.split("|")[0].replace("any", "bigint generated always as identity")
-    default = DEFAULTS.get(need.name) or DEFAULTS.get(need.type, "")
+    default = DEFAULTS.get(f"{need.name} {need.type}") or DEFAULTS.get(need.type, "")
     create = _create_enum(draft, need.type, [])
     statement = f"alter table {table.sql} add column {need.name} {type_name}{default};"
     found = candidates(table, need, draft.contract.needs(table.name))
@@ -50,7 +55,7 @@ def add_column(draft: Draft, table: Table, need: Need) -> None:
         draft.rehearse(statement)
         return
     nullable = draft.contract.values(table.name, "nullable")
-    is_written = need.name in draft.contract.values(table.name, "insert") + nullable
+    is_written = need.name in draft.contract.values(table.name, "insert") + nullable + ["id"]
     note = "" if is_written else f"Jobs read the new column {table.name}.{need.name}, which your code should fill."
     if need.name in nullable:
         found = [column for column in found if column.default is None]

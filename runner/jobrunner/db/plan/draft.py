@@ -150,6 +150,13 @@ def literal(text: str) -> str:
     return sql.quote(text).strip()
 
 
+def dollar_quoted(text: str, tag: str = "") -> str:
+    """Return a text as an SQL constant that keeps its quotes as they are."""
+    while f"${tag}$" in f"{text}$":
+        tag += "_"
+    return f"${tag}${text}${tag}$"
+
+
 def listed(names: Iterable[str]) -> str:
     """Join names with commas."""
     return ", ".join(names)

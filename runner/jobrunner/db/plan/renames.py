@@ -25,6 +25,16 @@ class Evidence(IntEnum):
     CONTAINS_THE_NAME = auto()
 
 
+def rename_key(draft: Draft, name: str) -> None:
+    """Call a table's primary key `id`, unless another column has that name."""
+    table = draft.table(name)
+    if table is None or "id" in table.columns:
+        return
+    for column in table.columns.values():
+        if column.is_key and column.references is None:
+            _rename_column(draft, table, column, "id")
+
+
 def rename_tables(draft: Draft) -> None:
     """Give our name to each table that can only be a missing table of the contract."""
     for name in draft.contract.tables:
@@ -44,6 +54,9 @@ def rename_columns(draft: Draft) -> None:
         if table is None or name == "aa_outbox_event":
             continue
         needs = draft.contract.needs(name)
+        if "id" in needs and any(column.is_key and needs["id"].accepts(column) for column in table.columns.values()):
+            rename_key(draft, name)
+            table = draft.catalog.tables[name]
         matched = match_columns(table, needs, entity_key)
         known = [*needs, *(column.name for column in matched.values())]
         for need in needs.values():
@@ -53,11 +66,7 @@ def rename_columns(draft: Draft) -> None:
         for new, column in matched.items():
             if new == "entity_key":
                 entity_key = column.name
-            draft.rename(
-                f"alter table {table.sql} rename {column.sql} to {new};",
-                Rename(column.name, new, name),
-                f"Column {name}.{column.name} becomes {new}. Your code must use the new name.",
-            )
+            _rename_column(draft, table, column, new)
 
 
 def find_table(draft: Draft, name: str) -> Table | None:
@@ -124,8 +133,17 @@ def candidates(table: Table, need: Need, known: Iterable[str]) -> list[Column]:
         for column in table.columns.values()
         if column.name not in taken
         and need.accepts(column)
+        and not (column.is_key and not column.is_mandatory)  # a generated key holds no other data
         and (column.references is None or _refers_to_the_named_table(need, column))
     ]
+
+
+def _rename_column(draft: Draft, table: Table, column: Column, new: str) -> None:
+    draft.rename(
+        f"alter table {table.sql} rename {column.sql} to {new};",
+        Rename(column.name, new, table.name),
+        f"Column {table.name}.{column.name} becomes {new}. Your code must use the new name.",
+    )
 
 
 def _needs_a_choice(table: Table, columns: list[Column]) -> bool:

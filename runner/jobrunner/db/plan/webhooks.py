@@ -4,9 +4,9 @@ from dataclasses import replace
 from typing import Final
 
 from jobrunner.db.plan.catalog import Column, Need, Table
-from jobrunner.db.plan.columns import add_labels
-from jobrunner.db.plan.draft import Draft, Part, Rename, listed, literal
-from jobrunner.db.plan.renames import candidates, find_table, match_columns
+from jobrunner.db.plan.columns import CHECKS, add_labels
+from jobrunner.db.plan.draft import Draft, Part, Rename, dollar_quoted, listed, literal
+from jobrunner.db.plan.renames import candidates, find_table, match_columns, rename_key
 from jobrunner.db.plan.routines import open_to_jobs
 
 OUTBOX: Final = "aa_outbox_event"
@@ -27,6 +27,7 @@ def set_outbox_aside(draft: Draft) -> None:
     if table is None:
         found = [each for each in draft.other_tables() if _is_outbox(each)]
         draft.outbox = found[0].name if len(found) == 1 and OUTBOX not in draft.catalog.tables else None
+        rename_key(draft, draft.outbox or "")
         return
     needs = draft.contract.needs(OUTBOX).values()
     if all(need.name in table.columns and need.accepts(table.columns[need.name]) for need in needs):
@@ -37,6 +38,7 @@ def set_outbox_aside(draft: Draft) -> None:
         note = f"Table {name} becomes {aside}, and we create our own. Your code must use the new name."
         if draft.rename(f"alter table mdm.{name} rename to {aside};", Rename(name, aside), note) and name == OUTBOX:
             draft.outbox = aside
+            rename_key(draft, aside)
 
 
 def feed_outbox(draft: Draft) -> None:
@@ -44,16 +46,12 @@ def feed_outbox(draft: Draft) -> None:
     table = draft.table(draft.outbox or "")
     if table is None:
         return
-    if "status" not in table.columns:
-        draft.ask(
-            f"We post the events of {table.name} whose status is pending. Add that column, or rename yours.",
-            f"alter table {table.sql} add column status text not null default 'dispatched';",
-            f"alter table {table.sql} alter status set default 'pending';",
-        )
-    else:
-        add_labels(draft, table.columns["status"].type, list(STATUSES))
+    for name in ("id", "tenant_id"):
+        if name not in table.columns:
+            draft.ask(f"Each event of {table.name} needs its {name}. Rename your column, or add and fill one.")
+    _prepare_status(draft, table)
     values = _event_values(table)
-    call = f"perform mdm.feed_outbox({literal(table.sql)}, $${listed(values)}$$);"
+    call = f"perform mdm.feed_outbox({literal(table.sql)}, {dollar_quoted(listed(values))});"
     note = f"We post the pending events of {table.name}, with this type, object type, object ID and payload: "
     if any(value.startswith("<") for value in values):
         draft.ask(f"{note}{listed(values)}. Name the missing columns.", call, part=Part.CONNECT)
@@ -70,6 +68,8 @@ def connect_endpoints(draft: Draft) -> None:
         return
     needs = draft.contract.needs(ENDPOINTS)
     found = match_columns(table, needs) | table.columns
+    if key := _only([column for column in table.columns.values() if column.is_key and needs["id"].accepts(column)]):
+        found["id"] = table.columns.get("id", key)
     for need in needs.values():
         if need.name not in found and not need.is_ours and (column := _only(candidates(table, need, needs))):
             found[need.name] = column
@@ -94,6 +94,31 @@ def connect_endpoints(draft: Draft) -> None:
         note=f"We post to the endpoints in {table.name}, sign with their secrets, which must not be encrypted, and"
         f" switch off {values['enabled']} for one that is gone.",
     )
+
+
+def _prepare_status(draft: Draft, table: Table) -> None:
+    """Let new events be pending, and let a dispatch record its result."""
+    status, alter = table.columns.get("status"), f"alter table {table.sql}"
+    to_pending = f"{alter} alter status set default 'pending';"
+    question = f"We post the events of {table.name} whose status is pending"
+    if status is None:
+        draft.ask(
+            f"{question}. Rename your column, or add one, in which the events so far count as dispatched.",
+            f"{alter} add column status text not null default 'dispatched';",
+            to_pending,
+        )
+        return
+    add_labels(draft, status.type, list(STATUSES))
+    for drop, check in draft.rows(CHECKS, table.sql, "status"):
+        if not all(literal(label) in check for label in STATUSES):
+            condition = check.removeprefix("CHECK ").removesuffix(" NOT VALID")
+            draft.propose(
+                drop,
+                f"{alter} add check ({condition} or status in ({listed(map(literal, STATUSES))})) not valid;",
+                note=f"{table.name}.status also allows these values, which your code must expect: {listed(STATUSES)}.",
+            )
+    if status.default and not status.default.startswith("'pending'"):
+        draft.ask(f"{question}, but yours start as {status.default}. Change the default, or your code.", to_pending)
 
 
 def _is_outbox(table: Table) -> bool:
