@@ -4,7 +4,7 @@ import textwrap
 from collections.abc import Sequence
 from typing import Final
 
-from jobrunner.db.plan.draft import Part, Step
+from jobrunner.db.plan.draft import Part, Step, dollar_quoted
 from jobrunner.db.plan.roles import PAGE
 
 WIDTH: Final = 120
@@ -48,6 +48,7 @@ def render(steps: Sequence[Step], owner: str, installation: str) -> str:
         texts = [_step(step, numbers.get(id(step))) for step in steps if step.part is which]
         return "".join(texts).replace("\n\n\n--", "\n\n--").strip("\n") + "\n"
 
+    connect = f"\nbegin\n{part(Part.CONNECT)}end\n"
     lists = (
         f"-- {title}:\n" + "".join(_note(step, numbers[id(step)]) for step in group)
         for title, group in groups.items()
@@ -65,8 +66,7 @@ def render(steps: Sequence[Step], owner: str, installation: str) -> str:
             part(Part.TABLES),
             "reset role;\n",
             "-- The last lines of the file call this, after the installation.",
-            "create procedure pg_temp.connect_jobs() language plpgsql as $connect$\nbegin",
-            textwrap.indent(part(Part.CONNECT), "  ") + "end\n$connect$;\n",
+            f"create procedure pg_temp.connect_jobs() language plpgsql as {dollar_quoted(connect, 'connect')};\n",
             "-- There is nothing to review below this line.",
             installation,
             "call pg_temp.connect_jobs();\ndrop procedure pg_temp.connect_jobs();\ncommit;\n",

@@ -3,7 +3,7 @@
 from typing import Final
 
 from jobrunner.db.plan.catalog import Column, Table
-from jobrunner.db.plan.draft import Draft, listed, literal
+from jobrunner.db.plan.draft import Draft, dollar_quoted, listed, literal
 
 PRINCIPALS: Final = "aa_principal"
 IMPORTS: Final = "aa_import"
@@ -43,9 +43,13 @@ def derive_tenants(draft: Draft) -> None:
         if table is None or "tenant_id" in table.columns or "tenant_id" not in draft.contract.needs(name):
             continue
         if tenant := _parents_tenant(draft, table, "new"):
+            # They would take the copy for an edit of each row.
+            triggers = [draft.quoted(each.name) for each in draft.catalog.triggers if each.table == name]
             draft.propose(
                 f"alter table {table.sql} add column tenant_id uuid;",
+                *(f"alter table {table.sql} disable trigger {trigger};" for trigger in triggers),
                 f"update {table.sql} t set tenant_id = {_parents_tenant(draft, table, 't')};",
+                *(f"alter table {table.sql} enable trigger {trigger};" for trigger in triggers),
                 *_fill_by_trigger(draft, table, "tenant_id", tenant),
                 f"alter table {table.sql} alter tenant_id set not null;",
                 note=f"{name} gets the column tenant_id, which is copied from the parent row.",
@@ -145,10 +149,10 @@ def _create_acting_principal(draft: Draft) -> None:
         )
     # A forced policy would hide the rows from the function's owner, but not from a job.
     security = "invoker" if principals.forces_row_security else "definer"
+    body = f"\nbegin\n  return coalesce(\n    {',\n    '.join(sources)});\nend\n"
     draft.propose(
         f"create function {ACTING_PRINCIPAL} returns uuid\n"
-        f"language plpgsql stable security {security} set search_path = pg_catalog, pg_temp as $$\n"
-        f"begin\n  return coalesce(\n    {',\n    '.join(sources)});\nend\n$$;",
+        f"language plpgsql stable security {security} set search_path = pg_catalog, pg_temp as {dollar_quoted(body)};",
         f"grant execute on function {ACTING_PRINCIPAL} to public;",
     )
 
@@ -166,9 +170,9 @@ def _parents_tenant(draft: Draft, table: Table, row: str) -> str | None:
 def _fill_by_trigger(draft: Draft, table: Table, name: str, value: str) -> tuple[str, str]:
     """Triggers fire in the order of their names, so the platform's own will see the value."""
     function, column = draft.quoted(f"fill_{table.name}_{name}"), draft.quoted(name)
+    body = f"\nbegin\n  new.{column} := coalesce(new.{column}, {value});\n  return new;\nend\n"
     return (
-        f"create function mdm.{function}() returns trigger language plpgsql as $$\n"
-        f"begin\n  new.{column} := coalesce(new.{column}, {value});\n  return new;\nend\n$$;",
+        f"create function mdm.{function}() returns trigger language plpgsql as {dollar_quoted(body)};",
         f"create trigger {draft.quoted(f'_fill_{name}')} before insert on {table.sql}\n"
         f"for each row execute function mdm.{function}();",
     )
