@@ -4,13 +4,14 @@ from collections import Counter
 from typing import Final
 
 from jobrunner.db.plan.catalog import Catalog, Connection, Contract
-from jobrunner.db.plan.draft import Draft, Part, listed, literal
+from jobrunner.db.plan.draft import Draft, Part, dollar_quoted, listed, literal
 from jobrunner.db.plan.values import RUNNER
 from jobrunner.db.queries.bookkeeping import scalar
 from jobrunner.errors import SchemaError
 
 PAGE: Final = "docs/built-in-jobs/new-platform.md"
 INDEXER: Final = "indexer"
+LARGEST_DATABASE_MB: Final = 100  # rewriting that much takes about two seconds
 UPLOAD_FUNCTIONS: Final = (
     "mdm.import_attributes, mdm.create_import, mdm.check_import, mdm.submit_import,\n"
     "  mdm.import_progress, mdm.import_rejects"
@@ -37,12 +38,20 @@ def find_owner(conn: Connection, catalog: Catalog, contract: Contract) -> str:
 
 
 def lock_tables(draft: Draft) -> None:
-    """Take all the locks of the rehearsal at once, so that it cannot deadlock with the application."""
+    """Take all the locks of the rehearsal at once, so that it cannot deadlock with the application.
+
+    Raises SchemaError if the tables are so large that the rehearsal would keep the application waiting.
+    """
     query = """
-        select string_agg(oid::regclass::text, ', ')
+        select string_agg(oid::regclass::text, ', '), coalesce(sum(pg_total_relation_size(oid)), 0)::bigint >> 20
         from pg_class
         where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p') and pg_has_role(relowner, 'usage')"""
-    [(mine,)] = draft.rows(query)
+    [(mine, megabytes)] = draft.rows(query)
+    if megabytes > LARGEST_DATABASE_MB:
+        raise SchemaError(
+            f"the tables of schema mdm hold {megabytes} MB, and --plan would lock them while it tries to rewrite some:"
+            f" use a database with at most {LARGEST_DATABASE_MB} MB, such as a copy from `pg_dump --schema-only`"
+        )
     if mine:
         draft.conn.execute("call pg_temp.run_with_retries(%s)", (f"lock table {mine}",))
 
@@ -100,4 +109,5 @@ def admit_application(draft: Draft) -> None:
 
 def _create_role(name: str, options: str = "") -> str:
     """Roles belong to the server, where another database may have run the file before."""
-    return f"do $$ begin if to_regrole({literal(name)}) is null then create role {name}{options}; end if; end $$;"
+    block = f" begin if to_regrole({literal(name)}) is null then create role {name}{options}; end if; end "
+    return f"do {dollar_quoted(block)};"
