@@ -13,7 +13,10 @@ from hostplatform.database import NORD, CommandError, running_platform
 from hostplatform.manual import PAGES, recipes, sections
 from hostplatform.owner import grant_on_all_tables
 from jobrunner import schema
+from jobrunner.db.plan import roles
+from jobrunner.errors import SchemaError
 from jobrunner.kinds import HANDLERS
+from jobrunner.schema.plan import plan
 from runnerkit import run
 
 PAGE = PAGES / "new-platform.md"
@@ -256,7 +259,9 @@ def test_platform_with_forced_tenant_policies_and_its_own_vectors_keeps_its_tena
         alter table webhook_subscription force row level security""",
     )
     file = File(platform)
-    assert len(file.listed("Open decisions")) == 2
+    assert len(file.listed("Open decisions")) == 3
+    formula = "setweight(words(new.attributes), 'A')"
+    file.decide("You compute search vectors", "entity_vector_for_jobs", formula=formula)
     file.decide("Which addresses must get no mail?", "<table>", table="blocked_recipient", column="email")
     file.decide(SCAN_DECISION)
     file.confirm()
@@ -337,6 +342,78 @@ def test_other_shapes_of_the_same_tables_install_without_further_edits(young):
     # The view is a security invoker, so the report also names a missing privilege on its table.
     young.execute(young.dsn("platform"), "revoke select on mdm.aa_consumer from mdm_owner")
     assert "grant select on mdm.aa_consumer to mdm_owner;" in run(young.dsn(INSTALLER), "migrate", "--check")[2]
+
+
+def test_keys_named_after_their_tables_odd_names_and_an_outbox_with_other_statuses(young):
+    young.execute(
+        young.dsn("platform"),
+        """set search_path = mdm;
+        drop function record_change cascade;
+        alter table aa_tenant rename id to tenant_id;
+        alter table aa_upload rename id to upload_id;
+        alter table aa_consumer rename id to consumer_id;
+        alter table ddm_entity rename id to entity_id;
+        alter table ddm_entity add external_id uuid unique;
+        alter table ddm_entity rename title to "it's $$\n odd";
+        alter table aa_outbox_event rename id to event_id;
+        alter table aa_outbox_event rename body to "$$ $connect$\n:body";
+        alter table aa_outbox_event drop status, add status text default 'sent' check (status in ('new', 'sent'));
+        alter table aa_outbox_event alter status set default 'new';
+        insert into ddm_attachment (entity_id, file_name, object_key, virus_scan_status)
+        select entity_id, 'as uploaded', 'k', 'clean' from ddm_entity;
+        create function touch() returns trigger language plpgsql as $$
+          begin new.file_name := 'edited'; return new; end $$;
+        create trigger touch before update on ddm_attachment for each row execute function touch()""",
+    )
+    file = File(young)
+    assert {old for old, new in file.renames().items() if new == "id"} == {
+        "aa_tenant.tenant_id",
+        "aa_import.upload_id",
+        "ddm_entity.entity_id",
+        "platform_outbox_event.event_id",
+    }
+    file.decide("whose status is pending, but yours start as 'new'", "default")
+    file.decide(SCAN_DECISION)
+    file.confirm()
+    install(young)
+    assert young.column("select file_name from mdm.ddm_attachment") == ["as uploaded"]
+    assert young.column("update mdm.ddm_attachment set size_bytes = 1 returning file_name") == ["edited"]
+    young.execute(young.app_dsn(), f"insert into platform_outbox_event (tenant_id, topic) values ({NORD}, 'new')")
+    young.drain("outbox_dispatch")
+    assert young.column("select status from mdm.platform_outbox_event where topic = 'new'") == ["dispatched"]
+
+
+def test_function_is_redefined_only_if_no_old_name_is_left_in_it(young):
+    bodies = {
+        "certain": "perform e.number, null::scan_state from ddm_entity e join mdm.aa_upload u on true",
+        "bare_column": "perform number from ddm_entity",
+        "alias_of_two_tables": "perform e.number from ddm_entity e; perform e.number from invoice e",
+        "column_named_like_a_type": "perform scan_state from invoice",
+        "table_of_another_schema": "perform from archive.aa_upload",
+        "table_in_a_constant": "perform 'aa_upload'::regclass",
+        "key_of_a_row": "perform to_jsonb(e) ->> 'number' from ddm_entity e",
+    }
+    young.execute(
+        young.dsn("platform"),
+        *(f"create procedure mdm.{name}() language plpgsql as $$ begin {it}; end $$" for name, it in bodies.items()),
+        """create trigger by_argument before insert on mdm.ddm_entity
+        for each row execute function tsvector_update_trigger(search_vector, 'pg_catalog.simple', number)""",
+    )
+    file = File(young)
+    assert "perform e.entity_key, null::virus_scan_status from ddm_entity e join mdm.aa_import u" in file.text
+    asked = re.findall(r"(?:function mdm\.|your trigger )(\w+)", " ".join(file.listed("Open decisions")))
+    del bodies["certain"]
+    assert set(asked) == {*bodies, "by_argument"}
+    assert [body for body in bodies.values() if body not in file.text] == []
+
+
+def test_large_tables_are_refused_before_they_are_locked(young, monkeypatch):
+    monkeypatch.setattr(roles, "LARGEST_DATABASE_MB", 1)
+    young.execute(young.dsn("platform"), "create table mdm.large as select generate_series(1, 60000)")
+    with psycopg.connect(young.dsn("platform")) as reader:
+        reader.execute("select from mdm.aa_tenant")
+        with pytest.raises(SchemaError, match="pg_dump --schema-only"):
+            plan(young.dsn(INSTALLER))
 
 
 def test_what_would_fail_is_an_open_decision_that_names_the_cause(young):

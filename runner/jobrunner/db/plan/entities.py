@@ -3,9 +3,7 @@
 import re
 from typing import Final
 
-from jobrunner.db.plan.catalog import Table
 from jobrunner.db.plan.draft import Draft, Part
-from jobrunner.db.plan.routines import search_path_for
 
 ENTITIES: Final = "ddm_entity"
 VECTOR_FUNCTION: Final = "mdm.entity_vector_for_jobs"
@@ -47,32 +45,30 @@ def keep_reindex_out_of_triggers(draft: Draft) -> None:
 
 
 def choose_vectors(draft: Draft) -> None:
-    """Let a reindex compute what the platform's trigger does, or else add our trigger."""
+    """Add our trigger, or ask for the formula of a platform that computes its own vectors."""
     table = draft.table(ENTITIES)
     if table is None or "search_vector" not in table.columns:
         return
     triggers = [each for each in draft.catalog.triggers if each.table == ENTITIES]
     routines = [draft.catalog.routines.get(each.routine) for each in triggers]
-    sources = "\n".join(dict.fromkeys(routine.source for routine in routines if routine))
-    formulas = set(re.findall(r"(?is)\bnew\.search_vector\s*:?=\s*(.+?);", sources))
-    has_own = any("search_vector" in each.definition.partition("EXECUTE")[2] for each in triggers)
+    texts = [routine.source for routine in routines if routine]
+    texts += [each.definition.partition("EXECUTE")[2] for each in triggers]
+    has_own = any("search_vector" in text.lower() for text in texts)
     our_trigger = (
         f"create trigger ddm_entity_search_vector before insert or update on {table.sql}"
         " for each row execute function mdm._set_search_vector('if changed');",
         f"grant execute on function {WRITER_FUNCTIONS} to {draft.owner};",
     )
-    register = f"perform mdm.set_search_vector_function('{VECTOR_FUNCTION}');"
-    if len(formulas) == 1:
-        note = f"You compute search vectors yourself. A reindex calls {VECTOR_FUNCTION}, which must give the same."
-        draft.propose(*_vector_function(draft, table, formulas.pop()), note=note)
-        draft.propose(register, part=Part.CONNECT)
-    elif formulas or has_own or draft.value(f"select true from {table.sql} where search_vector is not null limit 1"):
+    if has_own or draft.value(f"select true from {table.sql} where search_vector is not null limit 1"):
         draft.ask(
             "You compute search vectors yourself. Give a reindex your formula, or leave them to our trigger.",
             "-- Either your formula, in which new is the entity:",
-            *_vector_function(draft, table, "<formula>"),
+            # Its body is in quotes, because a bound one would keep the platform from altering the table.
+            f"create function {VECTOR_FUNCTION}(new {table.sql}, searchable_keys text[]) returns tsvector"
+            " language sql stable set search_path = mdm, pg_temp as $vector$ select <formula> $vector$;",
+            f"grant execute on function {VECTOR_FUNCTION} to mdm_owner;",
             f"alter function {VECTOR_FUNCTION} owner to {draft.owner};",
-            register,
+            f"perform mdm.set_search_vector_function('{VECTOR_FUNCTION}');",
             "-- Or our trigger. Then drop any of yours, and reindex:",
             *our_trigger,
             part=Part.CONNECT,
@@ -98,13 +94,3 @@ def ask_when_to_scan(draft: Draft) -> None:
             # The cast puts off the use of the new label until it is committed.
             f"alter table {table.sql} alter virus_scan_status set default 'uploading'::text::mdm.virus_scan_status;",
         )
-
-
-def _vector_function(draft: Draft, table: Table, formula: str) -> tuple[str, str]:
-    """Its body is in quotes, because a bound one would keep the platform from altering the table."""
-    path = search_path_for(draft, formula) or "mdm, pg_temp"
-    return (
-        f"create function {VECTOR_FUNCTION}(new {table.sql}, searchable_keys text[]) returns tsvector"
-        f" language sql stable set search_path = {path} as $vector$ select {formula} $vector$;",
-        f"grant execute on function {VECTOR_FUNCTION} to mdm_owner;",
-    )

@@ -1,6 +1,7 @@
 """Keeps the platform's own functions and triggers working: after our renames, and when a job fires them."""
 
 import re
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
@@ -8,6 +9,8 @@ from jobrunner.db.plan.catalog import Routine, Table
 from jobrunner.db.plan.draft import Draft, Rename, listed
 
 PRIVILEGES: Final = frozendict({"insert": r"insert\s+into", "update": "update", "delete": r"delete\s+from"})
+# What precedes the name of a table or type, and never that of a column or variable.
+BEFORE_A_TABLE_OR_TYPE: Final = r"\bmdm\.|::|\b(?:insert\s+into|update|join|(?<!distinct )from)\s+"
 SETTING: Final = re.compile(r"current_setting\s*\(\s*'(\w+\.[\w.]+)'(?:::text)?\s*([,)])", re.IGNORECASE)
 SCHEMAS: Final = """
     select quote_ident(n.nspname)
@@ -41,24 +44,29 @@ CLOSED_ROUTINES: Final = """
 
 
 def follow_renames(draft: Draft) -> None:
-    """Redefine the functions whose text has an old name. PostgreSQL itself updates views, indexes and policies."""
+    """Redefine the functions whose text has an old name. PostgreSQL itself updates views, indexes and policies.
+
+    Nothing checks a function's text until it runs, so each old name that is left in it is an open decision.
+    """
     renames = sorted(draft.renames, key=lambda rename: rename.table is not None)
-    for routine in list(draft.catalog.routines.values()):
-        fired_by = {trigger.table for trigger in draft.catalog.triggers if trigger.routine == routine.sql}
+    triggers = draft.catalog.triggers
+    written = "\n".join(statement for step in draft.steps for statement in step.statements)
+    for routine in [each for each in draft.catalog.routines.values() if f"create function {each.sql}" not in written]:
+        fired_by = {trigger.table for trigger in triggers if trigger.routine == routine.sql}
         source = routine.source
         for rename in renames:
             source = _renamed(source, rename, fired_by)
-        doubts = [
-            f"{rename.table}.{rename.old}"
-            for rename in renames
-            if rename.table
-            and (rename.table in fired_by or _mentions(source, rename.table))
-            and _mentions(source, rename.old)
-        ]
-        doubt = f" It may still use the old name of {listed(doubts)}: check it." if doubts else ""
-        if source != routine.source or doubts:
-            definition = routine.definition.replace(routine.source, source).strip()
-            draft.propose(f"{definition};", note=f"Your function {routine.sql} is redefined for the new names.{doubt}")
+        definition = routine.definition.replace(routine.source, source).strip() + ";"
+        if doubts := _old_names(source, renames, fired_by):
+            draft.ask(f"Your function {routine.sql} may still mean {doubts}. Correct it, and redefine it.", definition)
+            draft.rehearse(definition)  # so that the grants for its tables are found under their new names
+        elif source != routine.source:
+            draft.propose(definition, note=f"Your function {routine.sql} is redefined for the new names.")
+    for trigger in triggers:
+        arguments = trigger.definition.partition(" EXECUTE ")[2].partition("(")[2]
+        if doubts := _old_names(arguments.replace("'", " "), renames, {trigger.table}):
+            definition = trigger.definition.replace("CREATE TRIGGER", "CREATE OR REPLACE TRIGGER", 1)
+            draft.ask(f"Arguments of your trigger {trigger.name} may mean {doubts}. Correct them.", f"{definition};")
 
 
 def let_jobs_fire_triggers(draft: Draft) -> None:
@@ -80,7 +88,7 @@ def let_jobs_fire_triggers(draft: Draft) -> None:
     statements = [
         f"alter routine {routine.sql} set search_path = {path};"
         for routine in fired.values()
-        if not routine.has_search_path and (path := search_path_for(draft, routine.source))
+        if not routine.has_search_path and (path := _search_path_for(draft, routine.source))
     ]
     closed = draft.rows(CLOSED_ROUTINES, list(fired), [catalog.tables[name].sql for name in written])
     statements += [f"grant execute on routine {name} to mdm_owner;" for (name,) in closed]
@@ -106,7 +114,7 @@ def open_to_jobs(draft: Draft, table: Table, privileges: str) -> list[str]:
     return statements
 
 
-def search_path_for(draft: Draft, source: str) -> str | None:
+def _search_path_for(draft: Draft, source: str) -> str | None:
     """Return the path on which the unqualified names of a function's text are found, if it has any."""
     words = re.findall(r"(?<![\w.'])[a-z_]\w*", source.lower())
     schemas = [name for (name,) in draft.rows(SCHEMAS, words)]
@@ -150,15 +158,30 @@ def _privileges(source: str, table: Table) -> set[str]:
 
 def _renamed(source: str, rename: Rename, fired_by: set[str]) -> str:
     """Replace a name where it can mean nothing else."""
+    old = re.escape(rename.old)
     if rename.table is None:
-        return _word(rename.old).sub(rename.new, source)
-    old, table = re.escape(rename.old), rf"\b{re.escape(rename.table)}\b"
-    aliases = [rename.table, *re.findall(rf"{table}\s+(?:as\s+)?(\w+)", source, re.IGNORECASE)]
+        return re.sub(rf"(?i)({BEFORE_A_TABLE_OR_TYPE}){old}\b(?!\.)", rf"\g<1>{rename.new}", source)
+    table = rf"(?<![\w.])(?:mdm\.)?{re.escape(rename.table)}\b"
+    bound = Counter(alias.lower() for alias in re.findall(rf"(?i){table}\s+(?:as\s+)?(\w+)", source))
+    # An alias may stand for another table in the next statement.
+    aliases = [name for name, count in bound.items() if count == len(re.findall(rf"(?i)\b{name}\b(?!\.)", source))]
     if fired_by == {rename.table}:
         aliases += ["new", "old"]
-    source = re.sub(rf"(?i)\b({'|'.join(aliases)})\.{old}\b", rf"\1.{rename.new}", source)
-    column_list = rf"(?i)insert\s+into\s+(?:mdm\.)?{table}\s*\([^()]*\)"
-    return re.sub(column_list, lambda found: _word(rename.old).sub(rename.new, found[0]), source)
+    rows = "|".join([re.escape(rename.table), *aliases])
+    source = re.sub(rf"(?i)\b({rows})\.{old}\b", rf"\1.{rename.new}", source)
+    column_list = rf"(?i)(insert\s+into\s+{table}\s*)(\([^()]*\))"
+    return re.sub(column_list, lambda found: found[1] + _word(rename.old).sub(rename.new, found[2]), source)
+
+
+def _old_names(source: str, renames: list[Rename], fired_by: set[str]) -> str:
+    """List the renames that a text may have missed. A constant counts, unless it only labels a column's value."""
+    source = re.sub(r"'(\w+)'(?=\s*,\s*\w+\.\w)", "", source).replace("'", " ")
+    return listed(
+        f"{rename.table}.{rename.old} (now {rename.new})" if rename.table else f"{rename.old} (now {rename.new})"
+        for rename in renames
+        if _mentions(source, rename.old)
+        and (rename.table is None or rename.table in fired_by or _mentions(source, rename.table))
+    )
 
 
 def _mentions(source: str, name: str) -> bool:
