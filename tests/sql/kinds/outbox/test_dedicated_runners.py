@@ -189,3 +189,13 @@ def test_events_for_an_endpoint_that_is_being_deleted_cause_no_loop(conn, connec
         finish(conn, job)
         conn.execute("update mdm.aa_job set available_at = now() + interval '1 minute' where payload ? 'waits_for'")
         assert claim(conn, KIND, **worker) == []
+
+
+def test_runner_of_all_tenants_finds_the_events_of_a_runner_that_has_died(conn):
+    orphan, served = make_subscriber(conn, "orphan"), make_subscriber(conn, "served")
+    register(conn, orphan)
+    for tenant in (orphan, served):
+        make_event(conn, tenant)
+    assert drain(conn, register(conn, served)) == [str(served)]
+    assert due_jobs(conn) == 0
+    assert drain(conn, register(conn)) == [str(orphan)]
