@@ -34,4 +34,5 @@ $$;
 
 comment on function mdm.drop_spare_jobs(text, boolean, int) is
   'For a kind''s own security definer functions, if it has a work_function. Deletes up to p_limit of its due jobs that '
-  'have no tenant, but not the oldest if p_keeps_one. Returns their number.';
+  'have no tenant, but not the oldest if p_keeps_one. Returns their number. Errors: MJ007 the kind''s cleanup '
+  'function cannot be called.';

@@ -42,4 +42,5 @@ $$;
 comment on function mdm.take_tokens(text, uuid[]) is
   'For a kind''s own security definer functions. Takes a token of the kind''s rates for each unit of work. '
   'p_tenant_ids has the tenant of each unit, the most urgent first. Returns the positions of the units that got no '
-  'token, or NULL if no rate applies. Call it once in a short READ COMMITTED transaction, because it locks the limits.';
+  'token, or NULL if no rate applies. Call it once in a short transaction, because it locks the limits. Errors: '
+  'MJ005 the isolation level is above READ COMMITTED.';

@@ -65,6 +65,9 @@ def test_token_is_refused_in_an_old_snapshot(conn):
     with refused("MJ005"), conn.transaction():
         conn.execute("set transaction isolation level repeatable read")
         take_token(conn, claimed)
+    with refused("MJ005"), conn.transaction():
+        conn.execute("set transaction isolation level repeatable read")
+        conn.execute("select mdm.take_tokens(%s, '{null}')", [KIND])
 
 
 def test_tenants_without_tokens_leave_those_of_the_kind_to_others(conn):
