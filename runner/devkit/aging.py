@@ -1,7 +1,5 @@
 """Streams of jobs with each kind of limit, and a quick way to leave the row versions that running them would."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The PostgreSQL binaries of the throw-away server, and the user that they run as (PostgreSQL refuses root)."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib.util
 import os

@@ -1,7 +1,5 @@
 """bin/dev-db: one throw-away server for a checkout, kept between runs. Never for production."""
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

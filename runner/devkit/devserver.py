@@ -4,8 +4,6 @@ Stands alone on purpose: the runner never imports it, and it needs nothing but t
 directory of PostgreSQL binaries. Production uses the operator's server.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping

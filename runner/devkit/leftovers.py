@@ -3,8 +3,6 @@
 The names of the directories and the environment of the processes tell which process they belonged to.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

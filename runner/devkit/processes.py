@@ -1,7 +1,5 @@
 """Finds and signals the processes of a development server or a supervisor."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The command `jobrunner`."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from typing import NoReturn

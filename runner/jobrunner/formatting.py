@@ -1,7 +1,5 @@
 """Formats times and runner names for the command line and the dashboard, and parses what users type."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The hooks of `@jobs.lifespan`, which open resources before a process's first job and close them after its last."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import inspect

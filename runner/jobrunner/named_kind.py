@@ -1,7 +1,5 @@
 """A kind that is known by its name, so that enqueueing need not import its handler."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from jobrunner.job import Job

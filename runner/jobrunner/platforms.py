@@ -4,8 +4,6 @@ Windows has no process groups and few signals, and can wait only for sockets. Th
 because that is how `mypy --platform` in bin/check knows which branch to check.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import io

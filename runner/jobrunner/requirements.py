@@ -1,7 +1,5 @@
 """`needs`: what a handler requires of the environment of its runner."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, TypeVar
 

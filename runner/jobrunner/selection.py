@@ -1,7 +1,5 @@
 """Selects the kinds that a runner serves: by name, pattern and queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Final

@@ -4,8 +4,6 @@ A pool or client belongs to the loop that first used it, so that loop must outli
 Callers that overlap get separate loops, because a test's job may block its loop, or use what belongs to its thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """What a producer can learn about a job after enqueuing it, and about the queue."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Kill, freeze and disconnect runners and servers. Exit with code 1 if a delivery guarantee is violated."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from time import monotonic

@@ -1,7 +1,5 @@
 """Heartbeats under load: handlers that take three times the stale_ttl, and keep all workers busy."""
 
-from __future__ import annotations
-
 from time import monotonic, sleep
 from typing import Final
 

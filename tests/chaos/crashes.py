@@ -1,7 +1,5 @@
 """Twenty jobs kill their process, as a lack of memory would. The other kinds must keep running."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from time import monotonic, sleep
 from typing import Final

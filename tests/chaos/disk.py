@@ -1,7 +1,5 @@
 """The server's disk is full: what cannot be stored is refused, and all of it is done once there is room again."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

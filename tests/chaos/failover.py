@@ -1,7 +1,5 @@
 """Two servers in synchronous streaming replication over TCP: the primary is killed under load, the standby promoted."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -3,8 +3,6 @@
 A file `hold-<place>` in $CHAOS_MARKS makes a handler wait there, after it has made `at-<place>`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The job kinds of the chaos suite, and what each of its jobs has to end in: status and number of effects."""
 
-from __future__ import annotations
-
 from typing import Final
 
 CHUNKS: Final = 3

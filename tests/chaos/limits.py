@@ -1,7 +1,5 @@
 """Two kinds share a limit and lock keys, and cool down, while a runner is killed and the server crashes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import accumulate, cycle, islice

@@ -1,7 +1,5 @@
 """Jobs under strict_order fail, snooze and die, while their runners are killed and the server crashes."""
 
-from __future__ import annotations
-
 from time import sleep
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A switchover and a killed leader under load. Every job has one attempt, so a charged one would be dead-lettered."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """Three PostgreSQL nodes under Patroni, with one etcd member, all on loopback."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

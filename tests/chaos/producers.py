@@ -1,7 +1,5 @@
 """Producers in two drivers. They know which jobs were acknowledged; after a broken connection they ask again by key."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Callable

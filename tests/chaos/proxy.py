@@ -4,8 +4,6 @@ A gate stops one connection in a known place: with the statement not sent yet, o
 Silence is the half-open connection: nothing is forwarded and nothing is closed.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

@@ -1,7 +1,5 @@
 """Runners share a kind's rate and its tenants' rates, while one of them is killed and the server crashes."""
 
-from __future__ import annotations
-
 from time import sleep, time
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The server goes away and comes back: how long until the first claim, and whether every job still ends once."""
 
-from __future__ import annotations
-
 from time import monotonic, sleep
 
 from chaos.verdict import judge

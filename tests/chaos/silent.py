@@ -1,7 +1,5 @@
 """The half-open connection: nothing is forwarded and nothing is closed."""
 
-from __future__ import annotations
-
 from time import monotonic
 
 from chaos.proxy import Proxy

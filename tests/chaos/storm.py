@@ -1,7 +1,5 @@
 """Four runners and two producers at work while everything around them breaks, again and again."""
 
-from __future__ import annotations
-
 import random
 import re
 import signal

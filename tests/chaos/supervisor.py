@@ -1,7 +1,5 @@
 """Under load, children are killed, hang and freeze; then the server crashes, and the supervisor itself is killed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import closing

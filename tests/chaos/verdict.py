@@ -1,7 +1,5 @@
 """What must hold in the end: every committed job ended exactly once, its effects happened once, the invariants hold."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 

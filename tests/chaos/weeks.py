@@ -1,7 +1,5 @@
 """What weeks in production do to one runner: the application migrates twice, and passwords and roles are replaced."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final

@@ -1,7 +1,5 @@
 """kill -9 of a runner in every window of a job's life, each hit on purpose and seen to be hit."""
 
-from __future__ import annotations
-
 import signal
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Workflows chain, fan out, wait for a signal and sleep, while runners and the server fail around them."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from time import sleep

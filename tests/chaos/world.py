@@ -1,7 +1,5 @@
 """What every fault test needs: a server that can be stopped, runners that can be killed, and common queries."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Runners that are frozen while others take their jobs, and then go on: nothing of what they still do may count."""
 
-from __future__ import annotations
-
 import signal
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """plpgsql_check finds nothing in any PL/pgSQL function (the extension comes with Debian's server)."""
 
-from __future__ import annotations
-
 from typing import LiteralString
 
 import psycopg

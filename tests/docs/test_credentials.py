@@ -1,7 +1,5 @@
 """The recipes for changing passwords log in to a real server. No cloud service is called."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """psql and pg_cron are enough from installing to uninstalling, with ordinary logins and the manual's own statements."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """The failover guide's steps on a primary with two synchronous standbys, and what `doctor` says afterwards."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ The first runner is frozen, and loses the sessions that prove that it lives. It 
 up while the second runner is at work.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 

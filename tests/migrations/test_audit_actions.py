@@ -1,7 +1,5 @@
 """Each installer adds the optional audit actions if it may, and otherwise does without them."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 

@@ -1,7 +1,5 @@
 """Installing into a schema that a platform has already: its tables are used, and what they miss is said."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, LiteralString

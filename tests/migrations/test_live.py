@@ -1,7 +1,5 @@
 """An upgrade of a database that is at work: by `jobrunner migrate` and by psql."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import LiteralString

@@ -1,7 +1,5 @@
 """Every installer reports all obstacles at once, before it changes anything, with the SQL that removes them."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

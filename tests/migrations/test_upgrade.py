@@ -4,8 +4,6 @@ installed_before_0007.sql.gz is the dump of one that had seen the steps 0001 to 
 left out, since every migrate replaces them.
 """
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Databases for the planner's tests: prepared but empty, and without autovacuum."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """An attribute's index makes the queries of no tenant much more expensive, with the planner's default settings."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """What a claim costs in pages when the table is full of jobs that it does not want."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, LiteralString

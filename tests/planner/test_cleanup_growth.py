@@ -1,7 +1,5 @@
 """A round of maintenance reads one batch for each built-in kind, however long the history is."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import call, value

@@ -1,7 +1,5 @@
 """A step of an import costs what its own rows cost, whatever else the database holds."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

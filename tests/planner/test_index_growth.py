@@ -1,7 +1,5 @@
 """The bookkeeping of an index build does not grow with the number of types, attributes or entities."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.entities import make_type

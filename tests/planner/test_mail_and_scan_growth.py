@@ -1,7 +1,5 @@
 """Sending a mail and scanning an attachment cost the same beside a tenant's long history."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.attachments import attach

@@ -1,7 +1,5 @@
 """A step of outbox_dispatch costs what its own events and deliveries cost."""
 
-from __future__ import annotations
-
 import pytest
 from psycopg.types.json import Jsonb
 

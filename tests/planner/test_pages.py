@@ -1,7 +1,5 @@
 """The pages of the desk cost as much in a large table as in a small one: no list, group or overview walks over it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, LiteralString
 

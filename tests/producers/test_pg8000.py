@@ -1,7 +1,5 @@
 """A producer in another driver: pg8000, native interface, server-side parameter types."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """`enqueue` takes whatever holds the application's transaction: the job is there when that commits, and not before."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Hypothesis: seeded by default. HYPOTHESIS_PROFILE=short or long draws new examples."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any

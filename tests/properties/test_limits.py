@@ -1,7 +1,5 @@
 """Jobs with lock keys and limits, in any order of steps: no limit is exceeded, nobody overtakes or sleeps for ever."""
 
-from __future__ import annotations
-
 import os
 from datetime import timedelta
 from typing import Any

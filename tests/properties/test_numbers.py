@@ -1,7 +1,5 @@
 """Backoff and delays over the whole range of every argument."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

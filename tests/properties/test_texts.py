@@ -1,7 +1,5 @@
 """Error texts: any text comes out shorter, whole in its characters, and with one recovery note."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

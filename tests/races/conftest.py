@@ -1,7 +1,5 @@
 """Sessions for races: every statement of theirs has a limit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An addressed signal meets the opening, closing and purging of a plain wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import call, claim_one, fail, value

@@ -1,7 +1,5 @@
 """Two administrators, and maintenance from several sides, at the same moment."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

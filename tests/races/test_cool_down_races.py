@@ -1,7 +1,5 @@
 """Starting a cool-down beside other workers, deployments and maintenance."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

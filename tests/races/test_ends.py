@@ -1,7 +1,5 @@
 """Ends of a claim against each other: finish, fail, release, heartbeat, recovery, stop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The error that follows a job's completion meets a purge, or another lease."""
 
-from __future__ import annotations
-
 from factories.jobs import call, finish, make_job, value
 
 STEPS = "select count(*) from mdm.aa_job_step"

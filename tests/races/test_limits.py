@@ -1,7 +1,5 @@
 """Lock keys and limits between sessions: never more than allowed, never out of order, and no job left parked."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from random import Random

@@ -1,7 +1,5 @@
 """A table that ALTER TABLE has rewritten looks empty to a statement that has waited for it."""
 
-from __future__ import annotations
-
 import threading
 from itertools import product
 

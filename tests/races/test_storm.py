@@ -1,7 +1,5 @@
 """Everything at once: claimers, producers, random failures, and recovery that takes jobs from living workers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

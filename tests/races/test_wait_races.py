@@ -1,7 +1,5 @@
 """Workflows beside the calls that end their children."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import call, claim, claim_beside, claim_one, enqueue, fail, finish, ids, make_kind, statuses

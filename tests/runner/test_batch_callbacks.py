@@ -1,7 +1,5 @@
 """A callback that cannot see the failures of its batch does not run after them."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import call, make_kind, value

@@ -1,7 +1,5 @@
 """Commands and pages work whatever styles the database has for times, and whatever times it has stored."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """A repeated step name stops the job for a repair before the function runs, unless its earlier call has failed."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A later run of a workflow gets its own results for a list, joins unfinished jobs, and sees the same race."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

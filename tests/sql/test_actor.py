@@ -1,7 +1,5 @@
 """Who is said to have acted: given, mapped to the login, or unknown; the login itself is stored beside it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID, uuid4

@@ -1,7 +1,5 @@
 """Advisory locks are open to every login of the database. One that may do nothing else keeps ours, and stops nobody."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Every cell of the table state x action of the design, with own, foreign and old leases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

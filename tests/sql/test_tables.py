@@ -1,7 +1,5 @@
 """The tables: columns, checks that make impossible rows impossible, indexes, storage."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import LiteralString
 

@@ -1,7 +1,5 @@
 """Row-level security: a login bound to tenants sees, claims and enqueues theirs only, in definer functions too."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, LiteralString

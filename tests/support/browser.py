@@ -1,7 +1,5 @@
 """A dashboard that serves in a thread of this process, and a client that behaves as a browser does."""
 
-from __future__ import annotations
-
 import re
 import socket
 import threading

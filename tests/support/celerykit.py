@@ -1,7 +1,5 @@
 """A Celery application for one test, with a runner in the test's process, and one for the `jobrunner` command."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress

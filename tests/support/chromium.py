@@ -1,7 +1,5 @@
 """People at the dashboard in a real browser, who notice what is wrong with a page."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Copies and empties databases as users' tools do."""
 
-from __future__ import annotations
-
 import subprocess
 
 import psycopg

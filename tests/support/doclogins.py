@@ -1,7 +1,5 @@
 """The logins that run the manual's examples. None is a superuser, so an example fails if it lacks a grant."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -19,8 +19,6 @@ Two outputs are equal when they are after `normalised`: what differs from run to
 seconds) and the width of columns is evened out. A line `...` stands for any lines, `...` within a line for any words.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The servers that the guides of the built-in jobs ask their reader for, in place of the example addresses."""
 
-from __future__ import annotations
-
 import shlex
 import ssl
 from contextlib import ExitStack

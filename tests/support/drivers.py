@@ -1,7 +1,5 @@
 """A producer's transaction through each supported driver and ORM."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from typing import Any

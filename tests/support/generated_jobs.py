@@ -1,7 +1,5 @@
 """Serves generated workflows as jobs. As a program, it takes turns at that with processes of other hash seeds."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 

@@ -3,8 +3,6 @@
 A program is a list of statements, and a statement is the source of an async handler. The plain one has no `await`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Runs a subcommand in this process: what the real command does from its arguments on, without its start-up time."""
 
-from __future__ import annotations
-
 import io
 import sys
 from contextlib import redirect_stderr, redirect_stdout

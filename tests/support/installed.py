@@ -1,7 +1,5 @@
 """What is installed in a database, as pg_dump tells it, and the way in by psql alone."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Transactions of an application by its ORM: each gives the session, and a function that runs SQL in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

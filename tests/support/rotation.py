@@ -1,7 +1,5 @@
 """A server that asks for passwords, a login whose password changes, and an application that reads it from a file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager

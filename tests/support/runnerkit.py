@@ -1,7 +1,5 @@
 """Starts runners: in this process with a test's handlers, or as the real command with those of a module."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

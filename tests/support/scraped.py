@@ -1,7 +1,5 @@
 """Reads what an exporter serves."""
 
-from __future__ import annotations
-
 import urllib.error
 import urllib.request
 from collections.abc import Mapping

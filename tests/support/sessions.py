@@ -1,7 +1,5 @@
 """Two sessions at once, interleaved on purpose: start a call in the background, see it wait, let it go."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait

@@ -3,8 +3,6 @@
 The profiler counts per database, so the counts of every database are added up before it goes away.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, LiteralString

@@ -1,7 +1,5 @@
 """Runs supervisors with the handlers of `handlers.supervised`."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack
 from pathlib import Path

@@ -3,8 +3,6 @@
 `take_tour(dsn)` needs an installed schema, and registers its own kinds. It can be taken again in the same database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from threading import Barrier, Event, Lock, Semaphore

@@ -3,8 +3,6 @@
 mypy does not notice a missing argument (`# missing`): it takes the first parameter for `ctx`, whatever its type is.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, assert_type

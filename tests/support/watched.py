@@ -3,8 +3,6 @@
 Nothing here depends on how many threads a runner has, or on what each of them is called.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import LiteralString
 

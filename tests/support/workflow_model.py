@@ -1,7 +1,5 @@
 """The rules of waits, without events or locks. Time is a counter."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """The measured handlers. Each records its start in a file in shared memory, as the handlers of the peers do."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import struct

@@ -1,7 +1,5 @@
 """The scenario celery: the same no-op Celery tasks on our runner, and on Celery's worker with Redis."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

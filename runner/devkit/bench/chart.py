@@ -1,7 +1,5 @@
 """Draws the throughput figures of a run as an SVG bar chart."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from html import escape
 from statistics import geometric_mean

@@ -1,7 +1,5 @@
 """The scenario chunks: imports and reindexes over a distant line, beside each other, and beside GIN indexes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

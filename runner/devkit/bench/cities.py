@@ -1,7 +1,5 @@
 """Real cities as the entities of a benchmark."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Mapping
 from itertools import cycle, islice

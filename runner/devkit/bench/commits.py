@@ -1,7 +1,5 @@
 """The earlier commits of --against, as git has them."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """customers: `jobs.find` and `jobs.purge_tenant` among a million jobs, and what their index costs other jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from statistics import median

@@ -6,8 +6,6 @@ log-normal variation.
 It passes requests on at once and holds replies for the whole round trip, which needs one timer instead of two.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import sys

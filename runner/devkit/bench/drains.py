@@ -1,7 +1,5 @@
 """Times one drain of a backlog, until the last completion is stored, and what it costs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass

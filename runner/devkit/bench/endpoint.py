@@ -1,7 +1,5 @@
 """A webhook consumer that costs as little as possible: one thread, kept connections, 204 to every post, and a count."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The scenario enqueue: by SQL from many clients, and through each queue's own library, singly and in batches."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import partial
 from statistics import median

@@ -1,7 +1,5 @@
 """What an import and a reindex cost the database, and what the same work costs in plain SQL."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager

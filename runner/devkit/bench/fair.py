@@ -1,7 +1,5 @@
 """The backlog of one tenant in a fair kind: how long the jobs of a small tenant wait beside it."""
 
-from __future__ import annotations
-
 from time import sleep
 
 import psycopg

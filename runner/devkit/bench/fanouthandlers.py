@@ -1,7 +1,5 @@
 """The handlers of the scenario fan-out."""
 
-from __future__ import annotations
-
 from benchhandlers import record
 from work import FETCHED
 

@@ -1,7 +1,5 @@
 """The scenario fan-out: whether parking and sweeping the jobs of many lock keys holds up other jobs."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import dataclass
 from random import Random

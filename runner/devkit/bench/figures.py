@@ -1,7 +1,5 @@
 """What is measured: a number with its unit, and where there is one the limit beside which it stands."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The handlers of the scenario `fleet`. A job that sleeps records for how long, in place of a time."""
 
-from __future__ import annotations
-
 import os
 import threading
 from time import sleep

@@ -1,7 +1,5 @@
 """What the cases of the scenario `fleet` share: a hosted database, its runners, an application, and what is counted."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

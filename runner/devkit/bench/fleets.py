@@ -5,8 +5,6 @@ as long, and rates are divided by the same factor. The runner's own timers canno
 depend most on those run in real time.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

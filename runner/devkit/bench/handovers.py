@@ -1,7 +1,5 @@
 """The first part of the scenario sweep: how long jobs wait on a few busy lock keys, while many other keys wait."""
 
-from __future__ import annotations
-
 from random import Random
 from time import monotonic, sleep, time
 from typing import Final

@@ -1,7 +1,5 @@
 """Makes the local server behave like a hosted one: a round trip away, and with a synchronous standby."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Prints the ports as JSON. Then it answers each line of its input with the posts and connections so far.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import resource

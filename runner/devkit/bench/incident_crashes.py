@@ -1,7 +1,5 @@
 """The crashes of the scenario `incidents`: two supervised runners work on sleeping jobs when something goes wrong."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The cases of the scenario `incidents` in which one tenant or job is in trouble, on one default runner."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import pairwise

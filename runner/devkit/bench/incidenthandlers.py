@@ -1,7 +1,5 @@
 """The handlers of the scenario `incidents`. Only `limited`, `freeze` and the tenants' kinds change a default."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """What the cases of the scenario `incidents` share: a database with runners, and jobs that probe the wait."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

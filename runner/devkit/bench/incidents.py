@@ -1,7 +1,5 @@
 """The scenario `incidents`: what a crash, a tenant's backlog or a refused job costs everybody else."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from time import sleep

@@ -1,7 +1,5 @@
 """What every scenario needs: a durable server, fresh databases, pgbench, a real jobrunner, its records."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The handlers of the scenario `limits`: three kinds that call the same provider."""
 
-from __future__ import annotations
-
 from time import sleep
 
 from benchhandlers import record

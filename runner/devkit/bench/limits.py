@@ -1,7 +1,5 @@
 """Shared limits, the limits of lock keys, and cool-downs, by the handlers' clocks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial

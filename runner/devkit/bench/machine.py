@@ -1,7 +1,5 @@
 """What the machine, a process and the server have used so far, as the kernel and the server count it."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A mail provider at a distance: it requires STARTTLS and a login, delays its replies, and discards the mail."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

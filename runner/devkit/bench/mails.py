@@ -1,7 +1,5 @@
 """The scenario mail: a newsletter through a provider at a distance, beside clients that have no queue."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """The workload nightly: a wide file is imported again with few changes, beside COPY and one upsert."""
 
-from __future__ import annotations
-
 import csv
 import io
 import random

@@ -1,7 +1,5 @@
 """The scenario drain: the throughput and the cost of jobs that do nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from statistics import geometric_mean, median

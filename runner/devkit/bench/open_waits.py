@@ -1,7 +1,5 @@
 """The parts of the scenario workflows that measure what waits cost idle runners and plain jobs."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The scenarios orm, orm-network and orm-backlog: jobs that read and write through Django or SQLAlchemy."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from statistics import geometric_mean

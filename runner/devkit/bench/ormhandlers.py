@@ -1,7 +1,5 @@
 """The measured handlers that use an ORM. BENCH_WORK says which one, and how many steps come first."""
 
-from __future__ import annotations
-
 from functools import partial
 from operator import add
 from typing import Final

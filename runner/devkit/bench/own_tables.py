@@ -1,7 +1,5 @@
 """What an enqueue and a mail cost the database if a platform's own tables are large, against the same ones empty."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

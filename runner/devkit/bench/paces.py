@@ -1,7 +1,5 @@
 """Follows a runner through one long piece of work: its progress, its memory, and the CPU of its backends."""
 
-from __future__ import annotations
-
 import subprocess
 from bisect import bisect_left
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The scenario pickup: how soon an idle worker starts a job after its commit, and what it costs to be idle."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The scenario plain-sql: a worker that only calls claim_job and finish_job, beside the specification's statements."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import dataclass
 from statistics import median

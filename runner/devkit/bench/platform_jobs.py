@@ -1,7 +1,5 @@
 """The scenario platform: an import, a reindex and webhooks at a platform's size, each with a real runner."""
 
-from __future__ import annotations
-
 from statistics import median
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The queues that are measured in the same way: ours, and with --peers those of others that are installed here."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """max_rate and max_rate_per_tenant, by the handlers' clocks: is the rate kept, is it used, and what does it cost?"""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """bin/bench: runs scenarios one after the other on a durable server of its own and prints what was measured."""
 
-from __future__ import annotations
-
 import argparse
 import platform
 import subprocess

@@ -1,7 +1,5 @@
 """The scenarios by name. Each measures our system and, where there is one, a limit beside it, in the same run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

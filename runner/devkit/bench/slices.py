@@ -7,8 +7,6 @@ A slice is timed whole, from the moment its worker resumes, so that every claim 
 A worker is never suspended in the middle of a backlog: its timeouts would expire, and it would slow down afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager

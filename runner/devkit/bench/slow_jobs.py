@@ -1,7 +1,5 @@
 """The scenario slow-job: how long a slow job delays the next one, while one worker takes a backlog of short jobs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kit import Bench

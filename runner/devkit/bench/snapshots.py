@@ -1,7 +1,5 @@
 """The scenarios held-snapshot and mixed: streams of jobs with limits, long after a backup has begun."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from time import monotonic, sleep, time

@@ -1,7 +1,5 @@
 """A no-op handler for each kind of the scenarios held-snapshot and mixed."""
 
-from __future__ import annotations
-
 from benchhandlers import record
 
 from devkit.aging import TRAFFIC

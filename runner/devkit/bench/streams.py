@@ -1,7 +1,5 @@
 """The scenarios steady and late-commits: jobs that come at a rate, from the enqueue to the start."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

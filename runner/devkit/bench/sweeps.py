@@ -1,7 +1,5 @@
 """The scenario sweep: how long a job waits for a free key, and what sweeps cost, while many lock keys wait."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import dataclass
 from random import Random

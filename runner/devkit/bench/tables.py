@@ -1,7 +1,5 @@
 """What is done to a database for a measurement: fill it, let it come to rest, hold the runners at the start."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import monotonic, sleep

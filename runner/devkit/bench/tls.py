@@ -1,7 +1,5 @@
 """A certificate for the servers that the benchmarks start."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

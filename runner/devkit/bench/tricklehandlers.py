@@ -1,7 +1,5 @@
 """The handlers of the scenario trickle: many kinds that do nothing, and one that asks for a retry."""
 
-from __future__ import annotations
-
 from benchhandlers import record
 from work import TRICKLE_KINDS
 

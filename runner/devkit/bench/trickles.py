@@ -1,7 +1,5 @@
 """The scenario trickle: the load that most users have, which is many kinds and a few jobs a second."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """The scenario webhooks: a burst of events for many HTTPS endpoints, beside aiohttp without a queue."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """The workloads: what the jobs of a drain do, and which features of the queue they use."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

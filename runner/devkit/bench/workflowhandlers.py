@@ -1,7 +1,5 @@
 """The measured workflows. A parent records 0 whenever it starts, and its children's total when it ends."""
 
-from __future__ import annotations
-
 import random
 from time import sleep, time
 

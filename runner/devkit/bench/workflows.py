@@ -1,7 +1,5 @@
 """The scenario workflows: how fast jobs wait for each other, and what waits cost the jobs that have none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The scenarios workloads and waiting: what each feature costs, and the memory of many waiting async jobs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from figures import mean_text, ratio_text

@@ -1,7 +1,5 @@
 """The scenarios write, computing, network and distant: jobs that insert one row, in each way that a queue offers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from statistics import geometric_mean

@@ -1,7 +1,5 @@
 """`bin/run`: real master data and a real runner, and what came of it."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable, Iterable, Sequence

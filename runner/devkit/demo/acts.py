@@ -1,7 +1,5 @@
 """What the platform does in `bin/run --all`: it writes to its own tables, whose triggers enqueue the jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import datetime
 from itertools import groupby

@@ -1,7 +1,5 @@
 """A clamd of one's own: one signature made by hand, nothing downloaded, a socket in a directory that goes with it."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

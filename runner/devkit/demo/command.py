@@ -1,7 +1,5 @@
 """The real `jobrunner` as a process of its own."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """A stale claim, made as they are made: a runner is killed while the mail server has it wait."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

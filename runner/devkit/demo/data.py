@@ -1,7 +1,5 @@
 """The data sets as records: which tenant has them, of which type, under which key, with which attributes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple

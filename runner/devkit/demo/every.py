@@ -1,7 +1,5 @@
 """`bin/run --all`: all eight kinds against servers of their sort, and what came of it in the world."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from datetime import datetime

@@ -1,7 +1,5 @@
 """A webhook consumer on 127.0.0.1 that verifies what it gets with the package standardwebhooks, and keeps it."""
 
-from __future__ import annotations
-
 import base64
 import json
 import ssl

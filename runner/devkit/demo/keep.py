@@ -1,7 +1,5 @@
 """`bin/run --keep`: keep a runner and the dashboard running, and say how to look at them."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable, Mapping, Sequence

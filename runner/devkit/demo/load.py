@@ -1,7 +1,5 @@
 """Loads the data sets, plays the steward who marks attributes searchable, and enqueues the reindex that follows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 from uuid import uuid5

@@ -1,7 +1,5 @@
 """A mail server on 127.0.0.1 (aiosmtpd) that keeps what it gets, and refuses whom it is told to refuse."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """What `bin/run` shows: a steward changes what is searchable, and a runner rebuilds the search vectors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from time import monotonic
 from typing import Any, Final

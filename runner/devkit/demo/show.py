@@ -1,7 +1,5 @@
 """What `bin/run` prints: aligned lines for a person."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from devkit.demo.load import Change, Loaded

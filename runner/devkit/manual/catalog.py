@@ -1,7 +1,5 @@
 """Read the functions of schema mdm from the catalog, and find the SQLSTATEs that each can raise."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple

@@ -3,8 +3,6 @@
 It also writes the installer's lists of our names, which come from the same installation.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

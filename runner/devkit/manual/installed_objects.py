@@ -3,8 +3,6 @@
 psql cannot read a file without running it, so the preflight cannot take the names from the sources.
 """
 
-from __future__ import annotations
-
 import textwrap
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Turn comments, help texts and type names into Markdown."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Render the Python reference from docstrings. Griffe reads the source, so optional packages are not imported."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final

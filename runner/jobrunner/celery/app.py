@@ -1,7 +1,5 @@
 """`attach`, the `Jobs` that it returns, and `detach`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping

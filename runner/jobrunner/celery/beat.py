@@ -1,7 +1,5 @@
 """Turns the entries of `beat_schedule` into schedules of the queue."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads the notice of a task whose job was cancelled, discarded or expired. mdm._notify_celery enqueues it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

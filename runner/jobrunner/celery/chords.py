@@ -1,7 +1,5 @@
 """What a chord stores beside its members' results: its size and shape, and the tenants of its members."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Iterator

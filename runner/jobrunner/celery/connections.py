@@ -1,7 +1,5 @@
 """Chooses the connection for each statement: the caller's, a test's, Django's or one of our own."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Remote control: revocations are stored for the runners to find, questions are answered, and the rest is refused."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta

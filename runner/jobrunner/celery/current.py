@@ -1,7 +1,5 @@
 """The run of a task that the calling code belongs to."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

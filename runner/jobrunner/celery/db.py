@@ -1,7 +1,5 @@
 """The statements of the Celery integration."""
 
-from __future__ import annotations
-
 import json
 import threading
 from base64 import b64decode, b64encode

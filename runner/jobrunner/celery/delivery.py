@@ -1,7 +1,5 @@
 """Takes a message through Celery's `Request` and tracer, as its consumer and pool do. It uses their internals."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import os

@@ -1,7 +1,5 @@
 """The formats of a result backend that the application has not asked for. It must read all that it writes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from celery.backends.base import BaseBackend

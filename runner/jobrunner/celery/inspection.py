@@ -1,7 +1,5 @@
 """Answers `inspect` and `ping` from the database. All runners on a host count as one worker, celery@HOST."""
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """With delivery.py, all that relies on undocumented parts of Celery and Kombu. Check both for a new version."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import re

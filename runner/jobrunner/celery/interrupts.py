@@ -4,8 +4,6 @@ In the main thread of a runner, a signal raises the exception, which also ends a
 and on Windows, the exception arrives when the thread next runs Python code.
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import functools

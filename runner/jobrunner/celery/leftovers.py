@@ -1,7 +1,5 @@
 """Warns of the parts of an application that still use its old broker."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """A Celery message, and its form as the payload of a job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ A namespace is part of the name of each kind: `crm::TASK`, `celery:crm::QUEUE` a
 name under which the application is recorded. mdm._foreign_celery_kinds reads both.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from dataclasses import dataclass

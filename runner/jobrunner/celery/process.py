@@ -5,8 +5,6 @@ are not forked, so every process sends the signals that initialize. The rest com
 started: the supervisor, or a runner without one.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

@@ -1,7 +1,5 @@
 """Turns the messages that Celery sends into jobs."""
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

@@ -6,8 +6,6 @@ kind `celery:QUEUE`, which all tasks share. Only a task with limits gets `TASK:Q
 that are not registered share the kinds of one, OTHER_QUEUES.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import logging

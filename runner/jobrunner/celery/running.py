@@ -1,7 +1,5 @@
 """Runs the job of a Celery task, and gives the job the task's outcome."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Adds a task's name and ID to the lines that it logs, as Celery's task logger does."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

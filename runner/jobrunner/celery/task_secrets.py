@@ -1,7 +1,5 @@
 """Tells the runner which values of a task are secrets. The payload of its job shows only some of them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final

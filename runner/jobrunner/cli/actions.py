@@ -1,7 +1,5 @@
 """Changes jobs by id or by filter: shows what would happen, asks for confirmation, then acts."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """What the commands share: options and their parsers. `jobrunner --help` imports this, so it needs no driver."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Final
 from uuid import UUID

@@ -1,7 +1,5 @@
 """The option --database NAME=DSN, which applies a command to several databases."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

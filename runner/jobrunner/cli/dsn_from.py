@@ -1,7 +1,5 @@
 """The option --dsn-from MODULE:FUNCTION, which every command with --dsn has."""
 
-from __future__ import annotations
-
 import inspect
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Turns a database error into the one-line error with which a command exits."""
 
-from __future__ import annotations
-
 import psycopg
 
 from jobrunner.db.call import explain, incomplete_schema_error, is_schema_incomplete

@@ -1,7 +1,5 @@
 """The options that select jobs, as `jobs` and `dlq` have them."""
 
-from __future__ import annotations
-
 from difflib import get_close_matches
 from typing import Annotated, Any, Final
 

@@ -1,7 +1,5 @@
 """Shows a command's arguments by name in --help. Typer would add their Python types, as in `kind <str>`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from typer.core import TyperArgument, TyperCommand

@@ -1,7 +1,5 @@
 """Prints jobs, for the commands `jobs`, `dlq` and `explain`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 

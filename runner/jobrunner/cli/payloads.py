@@ -1,7 +1,5 @@
 """Read payloads from an option, a file or stdin. They stay JSON text, so that numbers keep all their digits."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Finds the options that were given several times, although the parser keeps only their last value."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Gives a subcommand's wrapper an option that the subcommand's own function does not have."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any

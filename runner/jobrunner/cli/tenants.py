@@ -1,7 +1,5 @@
 """Tenants that people name by their name or id."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from uuid import UUID

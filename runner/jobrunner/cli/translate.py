@@ -1,7 +1,5 @@
 """The words that other job systems have for our commands."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # What others call it -> what it is here.

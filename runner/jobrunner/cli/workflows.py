@@ -1,7 +1,5 @@
 """What commands add about workflows. A login that was granted single functions may be unable to ask for it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -4,8 +4,6 @@ Dropping a role does not end its sessions. They lose their privileges, unless th
 case, only the statements that read `session_user` fail, as the audit does.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any, Final
 

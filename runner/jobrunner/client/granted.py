@@ -1,7 +1,5 @@
 """Runs the statements that need a grant beyond `mdm_producer`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Finds, cancels and retries jobs for an application, which may confine each call to one tenant."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Reads the status of a job. It waits for the end by polling, which works with every driver and behind a pooler."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """Creates, renames, limits and purges an application's tenants."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from jobrunner.client.default import DefaultConnection, is_database_handle

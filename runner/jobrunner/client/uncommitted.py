@@ -1,7 +1,5 @@
 """Warns when a SQLAlchemy session is closed with jobs in it that were neither committed nor rolled back."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Read JSON for display. PostgreSQL stores values that Python cannot parse, and one must not break a list."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

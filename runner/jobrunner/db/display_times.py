@@ -1,7 +1,5 @@
 """Read times for display, whatever the database's styles are. A time that Python cannot hold must not break a list."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final

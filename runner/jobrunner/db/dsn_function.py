@@ -3,8 +3,6 @@
 It may fetch a token over the network, so it runs in a thread of its own, and a caller waits only for a limited time.
 """
 
-from __future__ import annotations
-
 import contextvars
 import os
 import threading

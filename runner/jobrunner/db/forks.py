@@ -1,7 +1,5 @@
 """What a process that a handler has forked may do with the job's connection."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, Final, NoReturn
 

@@ -4,8 +4,6 @@ There are two. The server refuses a password that is fixed for the life of the p
 same way has been dropped. A new start reads the application's secrets again.
 """
 
-from __future__ import annotations
-
 import os
 from math import inf
 from time import monotonic

@@ -1,7 +1,5 @@
 """Translates the connection parameters of SQLAlchemy and Django into a connection string for libpq."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Asks each host of a DSN whether it accepts writes. After a failover, a former primary may have started again."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Handles outages of the database: logs each cause once, and retries with backoff."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

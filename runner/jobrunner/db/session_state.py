@@ -4,8 +4,6 @@ RESET ALL returns to the values of the server connection's start. A pooler appli
 `connect_query` later, with SET. So behind a pooler, those are noted before a job and set again after each reset.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from jobrunner.client.queries import SESSION_SETTINGS

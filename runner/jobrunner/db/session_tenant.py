@@ -1,7 +1,5 @@
 """Carries the tenant that an application's transaction acts for over to a connection of our own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A few connections that all async jobs share for short calls, so that a waiting job holds none."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ Each is sent as psycopg sends it, with its values apart from its text. Between t
 the end of a transaction would do.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Hashable, Sequence

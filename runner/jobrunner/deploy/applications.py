@@ -1,7 +1,5 @@
 """Records which application declares which kinds, and finds the other applications in the database."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

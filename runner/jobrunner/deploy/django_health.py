@@ -7,8 +7,6 @@ tested unless its socket has input. A server or pooler that closes a connection 
 error message, or the end of the stream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

@@ -3,8 +3,6 @@
 The runner does not override the settings that cause this, because session state would then pass from job to job.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

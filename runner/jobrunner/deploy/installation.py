@@ -1,7 +1,5 @@
 """What a database has installed, from which `jobs.install` and `jobrunner migrate` choose their options."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from jobrunner.client.queries import MAY_USE_ROLES

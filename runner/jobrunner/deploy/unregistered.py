@@ -1,7 +1,5 @@
 """Warns of the handlers of a starting runner whose kinds the database does not know, and says how to register them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 

@@ -5,8 +5,6 @@
 "module.function", and its middleware also wraps the tasks of django.tasks.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from jobrunner.django.dashboard_view import dashboard

@@ -1,7 +1,5 @@
 """Connects the queue to Django: the default connection, `migrate` and the system checks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.apps import AppConfig

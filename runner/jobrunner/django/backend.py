@@ -1,7 +1,5 @@
 """The backend for django.tasks. Each queue is a job kind."""
 
-from __future__ import annotations
-
 import re
 from functools import cached_property
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The JOBRUNNER setting, and the database that it names."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
 from functools import partial

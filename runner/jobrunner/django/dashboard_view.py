@@ -1,7 +1,5 @@
 """The dashboard as a Django view. It is synchronous, so under ASGI Django runs it in a thread."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 

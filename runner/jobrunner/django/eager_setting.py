@@ -1,7 +1,5 @@
 """JOBRUNNER["EAGER"], which switches eager mode on for a whole test suite."""
 
-from __future__ import annotations
-
 import atexit
 from contextlib import ExitStack
 from typing import Any, Final

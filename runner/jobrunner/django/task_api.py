@@ -1,7 +1,5 @@
 """django.tasks and its backport, django_tasks. A project may use both, and each has its own classes and signals."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cache
 from importlib import import_module

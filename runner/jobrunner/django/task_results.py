@@ -3,8 +3,6 @@
 The payload names the task and holds its arguments. Each attempt saves a step when it starts, and another if it raises.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

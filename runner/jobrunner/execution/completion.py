@@ -1,7 +1,5 @@
 """`ctx.finish()`: completes a job in the application's own transaction, through whichever driver or ORM holds it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from inspect import isawaitable

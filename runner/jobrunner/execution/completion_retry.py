@@ -3,8 +3,6 @@
 The handler's work is done by then, so for a while it is better to try again than to run the handler again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

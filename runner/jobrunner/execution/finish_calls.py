@@ -1,7 +1,5 @@
 """Watches a handler's calls of `ctx.finish()` for the mistakes that show only when the handler has returned."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Awaitable, Callable
 from inspect import iscoroutine

@@ -1,7 +1,5 @@
 """Gives free retries: releases a job whose failure was not its own fault, but only so many times in a row."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -3,8 +3,6 @@
 No commit ends the job there, so `END_JOB` does as much of a commit's work as it can.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ A handler's own mistake can cause the same errors. Unless the error or the drive
 the server as soon as the transaction has been rolled back. `deploy/django_setup.py` has Django's hook.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from importlib import import_module

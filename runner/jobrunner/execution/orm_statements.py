@@ -4,8 +4,6 @@ psycopg forgets its prepared statements at a rollback. In autocommit mode there 
 every later job. The ORMs' error hooks, in `orm_errors.py` and `deploy/django_setup.py`, therefore call this.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

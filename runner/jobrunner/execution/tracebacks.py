@@ -1,7 +1,5 @@
 """Finds a handler's own lines among those of Python, of libraries and of the runner."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

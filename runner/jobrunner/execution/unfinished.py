@@ -1,7 +1,5 @@
 """Finds the signs, in a value that a handler has returned, that its work has failed or has not run yet."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import inspect

@@ -1,7 +1,5 @@
 """`ctx.write()`: statements that a handler records, and that commit together with its job's completion."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Hashable
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Handlers that are programs in any language: the job comes on stdin, and the exit code says how the run ended."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Keeps a job's secrets out of the lines in which Celery and Django report on the task that the job runs."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

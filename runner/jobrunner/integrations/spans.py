@@ -1,7 +1,5 @@
 """OpenTelemetry spans around handlers, if its API is installed (extra `otel`)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

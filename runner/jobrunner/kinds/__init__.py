@@ -1,7 +1,5 @@
 """The handlers that come with the package, by job kind. Other packages bring theirs by entry point."""
 
-from __future__ import annotations
-
 from jobrunner.job import Handler
 from jobrunner.kinds.bulk_import.handler import bulk_import
 from jobrunner.kinds.cleanup.handler import cleanup_jobs

@@ -3,8 +3,6 @@
 Starting over would be slow for cheap rows, and for expensive rows it would keep other jobs waiting in every turn.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from statistics import median_low
 from typing import Final

@@ -1,7 +1,5 @@
 """The database call that reindex and bulk_import share, to end their run when their kind is paused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import psycopg

@@ -3,8 +3,6 @@
 An empty or blank variable counts as unset, because Compose files and Helm charts leave unused ones that way.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Turns the errors of the built-in kinds' SQL functions into those of a job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NoReturn

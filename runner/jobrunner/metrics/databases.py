@@ -1,7 +1,5 @@
 """Combines the metrics of several databases into one exposition."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """The HTTP server of the metrics: /metrics, /healthz, /readyz. It listens on 127.0.0.1 unless told otherwise."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

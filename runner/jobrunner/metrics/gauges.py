@@ -4,8 +4,6 @@ A scrape starts a reading when the last one is old, waits a moment for it, and t
 quick even when the reading is not. Every runner exports the same values: aggregate with max, not with sum.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

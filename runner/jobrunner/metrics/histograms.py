@@ -3,8 +3,6 @@
 prometheus_client's own takes one value at a time. With three for each job, `bin/bench drain` is about 3% slower.
 """
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ A run is counted when the database has accepted its end. Labels are bounded: kin
 into `other`, there is no label of a tenant, an error or a worker.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The counts that the queue adds to the payload of a batch's callback, for handlers that cannot see them."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from jobrunner.errors import PermanentError

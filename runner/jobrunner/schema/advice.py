@@ -3,8 +3,6 @@
 These functions read only catalogs, so they work for a login without any of our roles.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

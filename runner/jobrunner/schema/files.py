@@ -1,7 +1,5 @@
 """Find and read the package's SQL files, and the lists that give their order."""
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Runs the installer's checks of a platform's tables for `doctor`, as any login and also on a standby."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -3,8 +3,6 @@
 sql/setup/plain.sql has all the logic. This module and bin/migrate-sql only fill in the same options and files.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """The token buckets that all children share."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Mapping
 from itertools import chain

@@ -1,7 +1,5 @@
 """A child process, as its supervisor sees it."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

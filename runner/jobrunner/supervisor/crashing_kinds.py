@@ -1,7 +1,5 @@
 """Remembers the kinds whose jobs crash their process, so that a new child serves the other kinds first."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Mapping, Set

@@ -1,7 +1,5 @@
 """Decides when a child must be killed, and which of its jobs are to blame."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path

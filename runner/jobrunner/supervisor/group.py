@@ -1,7 +1,5 @@
 """The children that serve one database."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from dataclasses import replace

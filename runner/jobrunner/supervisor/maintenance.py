@@ -1,7 +1,5 @@
 """Periodic cleanup. Children do it too, but one that is recycled or killed may never live until its first turn."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from contextlib import closing

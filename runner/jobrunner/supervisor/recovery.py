@@ -1,7 +1,5 @@
 """Settles the jobs of a child that has died."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Decides how long a slot waits before it starts the next child, and when its children keep failing to start."""
 
-from __future__ import annotations
-
 from time import monotonic
 from typing import Final
 

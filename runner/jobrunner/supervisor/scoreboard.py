@@ -4,8 +4,6 @@ The child writes an entry before it calls the handler, so the supervisor can rea
 again. Unlike a message, this costs no system call. Times come from the monotonic clock, which processes share.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 import threading

@@ -1,7 +1,5 @@
 """The signals that a supervisor has received."""
 
-from __future__ import annotations
-
 from math import inf
 from time import monotonic
 from typing import Final

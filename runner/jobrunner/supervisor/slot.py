@@ -4,8 +4,6 @@ A child that has stopped claiming is "retiring". It runs beside its replacement 
 of a slot share the workers of one process, so together they never run more than `--concurrency` jobs.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 import threading

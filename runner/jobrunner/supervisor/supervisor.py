@@ -1,7 +1,5 @@
 """The supervisor's main thread: starts and stops all children, and combines their totals and metrics."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import Counter

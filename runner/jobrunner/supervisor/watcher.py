@@ -1,7 +1,5 @@
 """A thread that sees one child to its end: watch it, kill it if need be, and recover its jobs."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import Counter

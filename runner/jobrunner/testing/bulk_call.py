@@ -1,7 +1,5 @@
 """Calls a bulk handler once, without a database."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from inspect import isawaitable
 from typing import Any

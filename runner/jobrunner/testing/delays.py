@@ -1,7 +1,5 @@
 """Tells jobs that postpone themselves forever from a backlog that merely needs many retries."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import Final

@@ -1,7 +1,5 @@
 """Eager mode: jobs run as they are enqueued."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

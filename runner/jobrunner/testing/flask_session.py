@@ -1,7 +1,5 @@
 """Gives a handler a Flask-SQLAlchemy session of its own, on the connections of the test's session."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress

@@ -1,7 +1,5 @@
 """Keeps the hooks of `@jobs.lifespan` open while a test helper runs handlers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager

@@ -1,7 +1,5 @@
 """Reads the pending jobs of a kind for `enqueued`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable
 from functools import partial

@@ -1,7 +1,5 @@
 """The context variables with which a job starts in a test."""
 
-from __future__ import annotations
-
 import contextvars
 import sys
 from typing import Final

@@ -1,7 +1,5 @@
 """A file without a name, also in a container whose file system is read-only."""
 
-from __future__ import annotations
-
 import os
 from tempfile import TemporaryFile
 from typing import IO, Final

@@ -1,7 +1,5 @@
 """What a runner's context tells the built-in kinds, beyond the public `Context`."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from typing import Protocol, runtime_checkable
 

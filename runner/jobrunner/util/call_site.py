@@ -1,7 +1,5 @@
 """Attributes a warning to the line of the application that called this package."""
 
-from __future__ import annotations
-
 import sys
 import warnings
 from dataclasses import dataclass, field

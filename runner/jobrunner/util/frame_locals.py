@@ -1,7 +1,5 @@
 """Removes the variables from an exception's frames. They take memory, and error trackers upload them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import FrameType, TracebackType
 

@@ -5,8 +5,6 @@ fail in the end. The job's `releases` cannot tell when, because it also counts s
 part of the reason, which the job keeps in `last_error` until a run ends in another way.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Enum
 from typing import Final

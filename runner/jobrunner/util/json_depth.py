@@ -1,7 +1,5 @@
 """Limits the nesting of JSON from outside. Python parses more levels than PostgreSQL can store or a page show."""
 
-from __future__ import annotations
-
 import re
 from itertools import accumulate
 from typing import Final

@@ -3,8 +3,6 @@
 asyncpg and SQLAlchemy give some of them no class or SQLSTATE of their own. Those are known by where they were raised.
 """
 
-from __future__ import annotations
-
 from traceback import walk_tb
 from types import FrameType
 from typing import Final

@@ -1,7 +1,5 @@
 """Decodes the escapes in an error's text, as mdm._text_readings does, so that a secret is found in any spelling."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Finds a secret in an error's text, by the same rule as mdm._redact_error."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

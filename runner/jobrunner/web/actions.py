@@ -1,7 +1,5 @@
 """The table of all actions, and those on runners, kinds, cool-downs and schedules. confirmations.py runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

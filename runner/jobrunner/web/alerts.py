@@ -1,7 +1,5 @@
 """Turns the warnings of v_job_checks into short lines, each with a button that leads to its remedy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The dashboard as an ASGI application, for FastAPI, Starlette and Litestar."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """Lays out charts as SVG paths. A bucket is one unit wide, and the plot is 100 units high."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The requests of a double click may reach different processes, so the database de
 value under the form's ID acts, and then stores its answer for the others.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

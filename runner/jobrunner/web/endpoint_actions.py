@@ -1,7 +1,5 @@
 """Enables a webhook endpoint, and sends its deliveries again."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 from uuid import UUID
 

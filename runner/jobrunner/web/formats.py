@@ -1,7 +1,5 @@
 """Formats numbers, times and JSON for the pages."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import Final

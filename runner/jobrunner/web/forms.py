@@ -1,7 +1,5 @@
 """What an action tells its confirmation page: before the form is sent, and if the form has to come back."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Refuses requests that no page of ours has made, and tells browsers what pages may do."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """The import behind a job of the built-in kind bulk_import."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Replays, discards, cancels and hurries jobs: a selection one by one, and those of a filter in bulk."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The forms for the limits of a kind, a shared limit and a tenant. They store only the fields that were edited."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 from uuid import UUID

@@ -3,8 +3,6 @@
 NUL marks a link. PostgreSQL cannot store that character, so no name, key or error can pass for one.
 """
 
-from __future__ import annotations
-
 from markupsafe import Markup
 
 

@@ -3,8 +3,6 @@
 The email log may be a platform's own table or view. If it is slow or unreadable, the rest of the page still appears.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ No link can set the text, as it could in a query string. With https, the prefix 
 subdomains from setting the cookie. Its name depends on the person, so the next user of a browser does not see it.
 """
 
-from __future__ import annotations
-
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Routes and error pages. Links and forms do everything; htmx only refreshes the page."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from dataclasses import replace

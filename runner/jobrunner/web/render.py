@@ -1,7 +1,5 @@
 """Renders templates and builds links."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 from urllib.parse import urlencode
 

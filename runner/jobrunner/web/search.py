@@ -1,7 +1,5 @@
 """Turns the fields of a form into a job filter, and reads a page of matching jobs."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Names the reactions, parents and batches that an action concerns, in its confirmation and in its result."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Sends or corrects the signal of a workflow."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any, Final
 

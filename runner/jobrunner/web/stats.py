@@ -1,7 +1,5 @@
 """Adds up the rows of mdm.job_stats by time and by kind."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime

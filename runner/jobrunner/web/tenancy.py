@@ -3,8 +3,6 @@
 Only pages accept part of a name. Their links carry the tenant's ID, and actions match a tenant exactly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

@@ -4,8 +4,6 @@ The database keeps only a job's latest start, and counts its attempts from 1 aga
 alone would therefore seem out of order: a step before "Attempt 1 started", or attempt 1 after attempt 3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime

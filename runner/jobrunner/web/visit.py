@@ -1,7 +1,5 @@
 """A request, as the pages see it in every framework."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Prepares the tree of a workflow for a job's page."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final

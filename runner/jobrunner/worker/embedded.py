@@ -1,7 +1,5 @@
 """Runs a runner inside an asyncio application, with async handlers on the application's own event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

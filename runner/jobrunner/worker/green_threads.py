@@ -1,7 +1,5 @@
 """Refuses a process whose threads gevent or eventlet has replaced. A runner would hang in it."""
 
-from __future__ import annotations
-
 import sys
 
 from jobrunner.errors import UsageError

@@ -5,8 +5,6 @@ bound to its thread. Another thread watches it. If need be, that thread interrup
 process, which holds no job at these times.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -1,7 +1,5 @@
 """Decides when a runner that is locked out of its database exits; see `db/lockout.py`."""
 
-from __future__ import annotations
-
 import logging
 
 from psycopg.pq import TransactionStatus

@@ -3,8 +3,6 @@
 The runner's open sessions survive a new password, so a handler that connects is usually the first to be refused.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Checks that --max-memory leaves room for jobs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from jobrunner.errors import UsageError

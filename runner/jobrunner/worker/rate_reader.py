@@ -1,7 +1,5 @@
 """Keeps the token buckets in step with the tenants' rates in the database."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Sequence

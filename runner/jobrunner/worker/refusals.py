@@ -3,8 +3,6 @@
 Claims never stop altogether. The refused jobs may all belong to one kind or tenant, and only other jobs can show that.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from time import monotonic

@@ -1,7 +1,5 @@
 """Remembers when the jobs that this runner has put back are due again, because no notification announces that."""
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable

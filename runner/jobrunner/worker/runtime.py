@@ -1,7 +1,5 @@
 """What the threads of a runner share."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The base of a runner's background threads: each has its own connection, and retries during an outage."""
 
-from __future__ import annotations
-
 import threading
 
 import psycopg

@@ -1,7 +1,5 @@
 """What producers and operators do. Every action uses the public API; only the choice of a job reads the tables."""
 
-from __future__ import annotations
-
 from time import time
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The application of a seed: its kinds with their handlers, and the log of what those handlers did."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager

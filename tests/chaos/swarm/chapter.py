@@ -1,7 +1,5 @@
 """Plays each seed on a server of its own, asks the oracles, and keeps the records of a seed that breaks a promise."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

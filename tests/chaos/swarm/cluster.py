@@ -1,7 +1,5 @@
 """The server and the runners of one seed. Runners and operators log in with only the roles that the manual names."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress

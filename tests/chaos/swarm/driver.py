@@ -1,7 +1,5 @@
 """Carries out the events of a plan, and then lets the queue come to rest."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from math import inf

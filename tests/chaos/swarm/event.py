@@ -1,7 +1,5 @@
 """An action or a fault: what the plan says about it, and what came of it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import cached_property
 from math import inf

@@ -1,7 +1,5 @@
 """What goes wrong around the jobs."""
 
-from __future__ import annotations
-
 import signal
 from time import sleep
 

@@ -1,7 +1,5 @@
 """Everything that a seed can switch on. Each name in these tables is a feature, as `--with` and `--without` take it."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 SHARED_LIMIT: Final = "provider"

@@ -1,7 +1,5 @@
 """What the database, the handlers and the driver have recorded. All times are Unix times of one machine."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable

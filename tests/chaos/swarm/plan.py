@@ -1,7 +1,5 @@
 """Draws everything that a seed does. A plan is plain JSON, so it can be read, edited and played again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from random import Random
 from typing import Any, Final, TypedDict, TypeVar

@@ -1,7 +1,5 @@
 """Runs the program in a job's payload. Each write adds a row to swarm.effect, so the oracles can count it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """What real commands report about incidents."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """jobrunner.db.dsn: which database, and the one line when it cannot be reached."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import psycopg

@@ -1,7 +1,5 @@
 """Pauses and reports while the database is away."""
 
-from __future__ import annotations
-
 import threading
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The runner's connections, against the real server."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any

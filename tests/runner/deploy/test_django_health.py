@@ -1,7 +1,5 @@
 """A Django connection that has just answered is not tested again, and yet one that was closed costs no attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass

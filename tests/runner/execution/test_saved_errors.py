@@ -1,7 +1,5 @@
 """An exception is saved as JSON and built again, or else says clearly why not."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

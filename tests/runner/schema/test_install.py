@@ -1,7 +1,5 @@
 """jobrunner.schema.install: the lists of sql/, and what it says about a schema that does not fit."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A dashboard in front of a server that asks for passwords."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

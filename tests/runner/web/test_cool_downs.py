@@ -1,7 +1,5 @@
 """Seeing and ending cool-downs, in the dashboard and on the command line."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

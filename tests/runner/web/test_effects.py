@@ -1,7 +1,5 @@
 """Confirmations and results name what an action does beyond its jobs, and pages show repairs and corrections."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A job's timeline reads in the order in which things happened, with real jobs and a real runner."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from html import unescape

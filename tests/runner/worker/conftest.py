@@ -1,7 +1,5 @@
 """Keeps the runner's short time limits from firing merely because the machine is busy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The connection that a handler borrows: its transactions belong to the job, also under an ORM."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A runner that is up follows set_tenant_limit, without its periodic refresh and without notifications."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import Connection, call, enqueue, job, make_tenant, status, value

@@ -1,7 +1,5 @@
 """Priorities under a token bucket in the process, with a simulated queue and clock."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict
 from random import Random

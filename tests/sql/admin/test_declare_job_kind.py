@@ -1,7 +1,5 @@
 """Deployments apply what the code changed, keep what operators changed, and are not undone by old runners."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """discard_job. States are tested in test_states."""
 
-from __future__ import annotations
-
 from uuid import uuid4
 
 import pytest

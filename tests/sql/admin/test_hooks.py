@@ -1,7 +1,5 @@
 """The functions that a kind names, step_function and cleanup_function: who may, which ones, when they are called."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import psycopg

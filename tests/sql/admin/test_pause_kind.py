@@ -1,7 +1,5 @@
 """pause_kind: a paused kind is no error, claim gives nothing of it, enqueue works."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import uuid4

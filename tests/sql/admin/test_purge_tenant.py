@@ -1,7 +1,5 @@
 """purge_tenant leaves nothing of one tenant's job data, and all of another's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from uuid import UUID

@@ -1,7 +1,5 @@
 """register_job_kind: the code says how a kind begins, the operator how it goes on."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

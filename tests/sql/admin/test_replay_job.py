@@ -1,7 +1,5 @@
 """replay_job. States and superseding are tested in test_states."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from uuid import uuid4
 

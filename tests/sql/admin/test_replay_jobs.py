@@ -1,7 +1,5 @@
 """replay_jobs: many dead jobs by filter, dry run by default."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """resume_kind: ends a pause, by whatever it was made."""
 
-from __future__ import annotations
-
 from uuid import uuid4
 
 import pytest

@@ -1,7 +1,5 @@
 """run_job_now ends a delay, and bypasses nothing else."""
 
-from __future__ import annotations
-
 from factories.jobs import Connection, audit, claim, claim_one, enqueue, fail, refused, value, violations
 
 

@@ -1,7 +1,5 @@
 """The rate limits of a new tenant."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID, uuid4

@@ -1,7 +1,5 @@
 """set_job_kind: registering, changing, validating."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 from uuid import uuid4

@@ -1,7 +1,5 @@
 """set_tenant_limit: what one tenant may have of a kind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import uuid4

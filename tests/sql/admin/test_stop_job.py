@@ -1,7 +1,5 @@
 """stop_job. States are tested in test_states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import uuid4
 

@@ -1,7 +1,5 @@
 """stop_jobs: many open jobs by filter, dry run by default: the answer to a flood."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """cut_bytes: the first bytes of a text, never half a character."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import Connection, value

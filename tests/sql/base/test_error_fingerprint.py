@@ -1,7 +1,5 @@
 """_error_fingerprint: what thousands of errors have in common, so that they are a few decisions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

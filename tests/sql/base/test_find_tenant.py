@@ -1,7 +1,5 @@
 """find_tenant: people name a tenant by its name or id, and find their own only."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from factories.jobs import Connection, make_tenant, refused, value

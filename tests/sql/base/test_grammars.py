@@ -1,7 +1,5 @@
 """Durations and times mean the same in Python and in SQL, and ambiguous ones are refused by both."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, timezone
 from random import Random
 

@@ -1,7 +1,5 @@
 """_redact (model: aa_job_kind.redact): the listed keys of a payload are hidden, the rest is untouched."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """get_payload: for workers that leave large payloads out of their claims."""
 
-from __future__ import annotations
-
 from factories.jobs import Connection, claim_one, enqueue, finish, refused, value
 
 

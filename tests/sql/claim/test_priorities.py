@@ -1,7 +1,5 @@
 """Priorities are stored and ordered as given, however many distinct values there are."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """enqueue_job."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

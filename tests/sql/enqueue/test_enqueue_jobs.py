@@ -1,7 +1,5 @@
 """enqueue_jobs: ord, outcomes, twins, errors that name the element, all or nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import uuid4

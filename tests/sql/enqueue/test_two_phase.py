@@ -1,7 +1,5 @@
 """Producers whose transactions are committed in two phases, as application servers with XA do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import psycopg

@@ -1,7 +1,5 @@
 """_update_pending: a row that is not pending is neither written nor left locked."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

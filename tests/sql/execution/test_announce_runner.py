@@ -1,7 +1,5 @@
 """announce_runner: the registry of live runners. What enqueue makes of it is tested with enqueue_job."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

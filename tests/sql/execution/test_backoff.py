@@ -1,7 +1,5 @@
 """backoff: pure; any number of attempts gives a delay within the cap and its jitter."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """check_lease: the fence of handlers that commit in chunks. Lost leases are tested in test_states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from factories.jobs import Connection, age, call, changes, finish, job, make_job, recover, refused, snapshot, value

@@ -1,7 +1,5 @@
 """check_tenants: the tenants whose jobs a runner could never claim."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID, uuid4

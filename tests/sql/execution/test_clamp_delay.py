@@ -1,7 +1,5 @@
 """_clamp_delay: what a caller asks for, within 0 and the cap, in seconds; NULL stays NULL."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """How cool-downs start, end and are shown. tests/sql/limits has their effect on claims."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """extend_jobs: the heartbeat. Lost leases are tested in test_states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """fail_job: retry, dead, clamps. Superseding is tested in test_states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

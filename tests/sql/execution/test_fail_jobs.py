@@ -1,7 +1,5 @@
 """fail_jobs: fail_job for a batch."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

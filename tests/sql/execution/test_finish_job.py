@@ -1,7 +1,5 @@
 """finish_job. The lease is tested in test_states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import uuid4
 

@@ -1,7 +1,5 @@
 """finish_jobs: many at once, row by row, never an error for a lost lease."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import uuid4
 

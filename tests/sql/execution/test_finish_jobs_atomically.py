@@ -1,7 +1,5 @@
 """finish_jobs_atomically: all jobs are done, or the transaction is aborted."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 

@@ -1,7 +1,5 @@
 """job_kind_settings: what a runner applies."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """rate_limits: the settings of tenants, malformed ones with their problem."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """_recovery_note: one note at the end of the error text, counted, within 8,192 bytes."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import Connection, value

@@ -1,7 +1,5 @@
 """release_claims: what a worker has claimed and does not know of."""
 
-from __future__ import annotations
-
 from factories.jobs import Connection, call, claim, claim_one, enqueue, ids, job, status
 
 

@@ -1,7 +1,5 @@
 """release_job: the attempt is refunded, and the job keeps its place unless it is delayed."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

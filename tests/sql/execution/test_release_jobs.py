@@ -1,7 +1,5 @@
 """release_jobs: many at once, each with a delay of its own."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """save_step: what a job has come to, kept from attempt to attempt, written under its lease only."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

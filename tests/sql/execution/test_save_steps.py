@@ -1,7 +1,5 @@
 """save_steps and get_step, and a step that races with the end of its job."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

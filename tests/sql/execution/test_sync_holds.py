@@ -1,7 +1,5 @@
 """mdm.sync_holds: a cancelled job keeps its lock key and limits until its runner reports that the work has stopped."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 

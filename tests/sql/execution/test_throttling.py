@@ -1,7 +1,5 @@
 """Jobs that a provider refuses repeatedly: their own delays, and what the other jobs get."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """explain_job: every reason why a job is not running."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import psycopg

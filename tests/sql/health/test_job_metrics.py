@@ -1,7 +1,5 @@
 """job_metrics: all gauges from one query."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Each incident gives a warning and a gauge, and a healthy system gives none."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """A job that waits longer than warn_after raises a warning that names its blocker, whatever the cause."""
 
-from __future__ import annotations
-
 import random
 import re
 from datetime import timedelta

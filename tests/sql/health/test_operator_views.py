@@ -1,7 +1,5 @@
 """v_job_running, v_job_stale, v_job_history, v_job_health: the windows of an operator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

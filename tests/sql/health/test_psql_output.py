@@ -4,8 +4,6 @@
 that is meant, run these tests once with MDM_SNAPSHOTS=write and read the difference.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

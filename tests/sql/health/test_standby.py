@@ -1,7 +1,5 @@
 """What operators and exporters read works on a standby too, but for the runners, which it does not know."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import psycopg

@@ -1,7 +1,5 @@
 """Verdicts and suppressed recipients are audited once, if the enum has their labels."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.attachments import attach, attachment

@@ -1,7 +1,5 @@
 """Maintenance reads dead jobs in batches, and still settles each of them. Scans stand for all kinds here."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.attachments import attach, attachment

@@ -1,7 +1,5 @@
 """Switching a kind off (enabled = false) stops producers, and none of the platform's own writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

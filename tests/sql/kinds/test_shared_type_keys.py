@@ -1,7 +1,5 @@
 """Where two shared entity types have one key, whatever looks a type up by that key refuses."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.entities import add_entities, chunk, make_type

@@ -1,7 +1,5 @@
 """Limits: how many jobs of a kind, and of a kind for one tenant, run at once over all runners."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Lock keys: of the jobs of a tenant with the same key one runs at a time, in the order of the claim."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """_audit_slice: which ended jobs and which audit rows can be checked against each other quickly."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """check_job_invariants: finds each violation that is planted, and nothing in what the functions store."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

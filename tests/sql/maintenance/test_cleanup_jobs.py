@@ -1,7 +1,5 @@
 """cleanup_jobs: recovery, retention and compaction in committed batches, each part on its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import LiteralString
 

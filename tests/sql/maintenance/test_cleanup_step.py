@@ -1,7 +1,5 @@
 """cleanup_step: one batch of every part of maintenance; what the parts do is tested with each of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import Connection, refused, rows, statuses, value

@@ -1,7 +1,5 @@
 """job_schema_version: what a runner compares itself with."""
 
-from __future__ import annotations
-
 from factories.jobs import Connection, value
 from jobrunner import schema
 

@@ -1,7 +1,5 @@
 """purge_jobs: old ended jobs only, per kind and state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """run_sql_jobs: kinds whose work is SQL, without a runner."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime

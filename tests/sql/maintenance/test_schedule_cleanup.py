@@ -1,7 +1,5 @@
 """schedule_cleanup and unschedule_cleanup with the real pg_cron: a tick recovers, cleans and trims."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """watch_invariants: what the cleanup finds of broken invariants, slice by slice, and how little it does for it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

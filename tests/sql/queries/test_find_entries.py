@@ -1,7 +1,5 @@
 """find_entries: the audit rows of a job, searched in its time; what they look like is tested with v_job_history."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import Connection, call, make_job

@@ -1,7 +1,5 @@
 """find_holders: who holds a row; who is named is tested with v_job_stale, which asks."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import Connection, value

@@ -1,7 +1,5 @@
 """find_jobs: the ids of the jobs in a state that few are in."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import STATES, Connection, call, make_job, refused

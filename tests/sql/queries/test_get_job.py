@@ -1,7 +1,5 @@
 """get_job: the state of a job without its payload."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

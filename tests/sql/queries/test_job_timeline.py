@@ -1,7 +1,5 @@
 """job_timeline and job_batch: what happened to one job."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

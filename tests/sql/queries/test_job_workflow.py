@@ -1,7 +1,5 @@
 """job_workflow, and how the other monitoring functions see a job that waits."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """list_jobs: jobs in every state, page by page; each page is as cheap as the first (tests/planner)."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """search_jobs finds jobs by key or payload, within a time budget, and never by a hidden value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

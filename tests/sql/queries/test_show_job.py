@@ -1,7 +1,5 @@
 """show_job, group_dead_jobs: one job with all its details, thousands of dead ones as a few."""
 
-from __future__ import annotations
-
 from factories.jobs import STATES, Connection, call, make_job, make_kind, make_tenant, status
 
 

@@ -1,7 +1,5 @@
 """v_job_dlq: the dead jobs, newest first, redacted as their kind says."""
 
-from __future__ import annotations
-
 from psycopg.types.json import Jsonb
 
 from factories.jobs import STATES, Connection, ids, make_job, make_kind, make_tenant, rows

@@ -1,7 +1,5 @@
 """Interval schedules, overlapping runs, pausing, and schedules without a runner."""
 
-from __future__ import annotations
-
 from datetime import UTC, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """next_time: cron texts as cronsim reads them, the nights when clocks are changed, and what is refused."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """run_schedules: one job a time, whoever calls it, how often, and after whatever outage."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """set_schedule, drop_schedule, run_schedule and the view: rows that are made, changed, looked at and dropped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID, uuid4

@@ -1,7 +1,5 @@
 """count_jobs: what the views count, from partial indexes only."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import Connection, call, enqueue, make_job, refused, value

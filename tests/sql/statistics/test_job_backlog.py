@@ -1,7 +1,5 @@
 """job_backlog: the size of each backlog and the time to drain it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

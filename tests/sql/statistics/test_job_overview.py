@@ -1,7 +1,5 @@
 """job_overview, job_runners, job_tenants, job_minutes: what the first page of an operator shows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """job_stats: throughput, failures, waiting time and run time, before and after maintenance records them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

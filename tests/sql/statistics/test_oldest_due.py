@@ -1,7 +1,5 @@
 """oldest_due: the first pending job of a kind by time, whatever its priority."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import Connection, enqueue, make_job, value

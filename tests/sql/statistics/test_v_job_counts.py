@@ -1,7 +1,5 @@
 """v_job_counts: how many jobs of each kind stand where."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """A signal that is addressed to a workflow also reaches its plain wait for that key."""
 
-from __future__ import annotations
-
 import pytest
 from psycopg.types.json import Jsonb
 

@@ -1,7 +1,5 @@
 """enqueue_batch and close_batches: one job that starts when many others have ended, however they end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A workflow is one thing across the jobs in which it continues."""
 
-from __future__ import annotations
-
 import pytest
 from psycopg.types.json import Jsonb
 

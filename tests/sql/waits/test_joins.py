@@ -1,7 +1,5 @@
 """A wait that joins the job of an earlier wait, also while that job ends, continues or is deleted."""
 
-from __future__ import annotations
-
 import pytest
 from psycopg.types.json import Jsonb
 

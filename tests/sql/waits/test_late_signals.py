@@ -1,7 +1,5 @@
 """Once a wait is decided, nothing says that it needs its signal, even if no runner has closed it yet."""
 
-from __future__ import annotations
-
 import pytest
 from psycopg.types.json import Jsonb
 

@@ -1,7 +1,5 @@
 """A job that has stopped for a repair is dead, but has not failed."""
 
-from __future__ import annotations
-
 import pytest
 from psycopg.types.json import Jsonb
 

@@ -1,7 +1,5 @@
 """A replay starts no second workflow for a key, and says what it does not put right."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

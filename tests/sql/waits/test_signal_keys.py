@@ -1,7 +1,5 @@
 """The keys under which a signal is accepted, and who waits for it."""
 
-from __future__ import annotations
-
 import pytest
 from psycopg.types.json import Jsonb
 

@@ -1,7 +1,5 @@
 """Cancelling, replaying and purging workflows."""
 
-from __future__ import annotations
-
 import pytest
 from psycopg.types.json import Jsonb
 

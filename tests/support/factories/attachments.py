@@ -1,7 +1,5 @@
 """Attachments, and a clamd with a signature database for tests."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Files of cities, and the steps that import them for the tenant Acme."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Sample data for the dashboard: a mail outage, a tenant that floods the queue, and a stuck worker."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import LiteralString
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Creates entity types and entities, and reads their search vectors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from hashlib import sha256
 from typing import Any

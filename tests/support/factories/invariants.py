@@ -1,7 +1,5 @@
 """Each invariant with a way to break it, by statements that the functions of the schema would never run."""
 
-from __future__ import annotations
-
 from factories.jobs import Connection, make_job
 
 # name -> the state to start from, and what to do to it

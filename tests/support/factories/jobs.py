@@ -1,7 +1,5 @@
 """Enqueues, claims, ages and reads jobs. Most helpers call the public function of the same name."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Jobs with lock keys and limits: which are parked, and every way in which an attempt can end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Jobs of the kind email_send, and their rows in the email log."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Mails that a worker has tried, with the replies of a server."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from uuid import UUID
 

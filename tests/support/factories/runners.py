@@ -1,7 +1,5 @@
 """Registered runners with real sessions, and the passing of time for them."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

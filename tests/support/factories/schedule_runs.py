@@ -1,7 +1,5 @@
 """The runs of a schedule without overlap."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from factories.jobs import Connection, call, claim_one, fail, make_kind, value

@@ -1,7 +1,5 @@
 """Gives our stand-ins the shapes of a usual platform: soft deletion, and types for each tenant."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from factories.jobs import Connection, value

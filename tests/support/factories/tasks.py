@@ -1,7 +1,5 @@
 """Jobs with the payloads of Django's and Celery's tasks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from factories.jobs import Connection, claim_one, enqueue, fail, make_kind

@@ -1,7 +1,5 @@
 """Small steps that tests of imports take: register types, upload rows, look at them."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

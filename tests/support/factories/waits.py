@@ -1,7 +1,5 @@
 """A worker's side of a workflow, in SQL."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from psycopg.types.json import Jsonb

@@ -1,7 +1,5 @@
 """Handlers of the tests that run the real command; a table public.effect counts what they did."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """A context for handlers without a runner (job.Context). It lends a connection of the test."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Handlers that a test holds where it wants them."""
 
-from __future__ import annotations
-
 import threading
 
 from factories.jobs import Connection

@@ -1,7 +1,5 @@
 """One handler that does whatever harm its payload names; without a name it has its effect in public.effect."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

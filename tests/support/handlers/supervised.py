@@ -1,7 +1,5 @@
 """Handlers that misbehave, for the supervisor's tests. Each run appends a line to the file `runs` in $MARKS."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

@@ -3,8 +3,6 @@
 The queue has three runners and 30 jobs a second. A tenth of the jobs are workflows, and a tenth have their own expiry.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from devkit.aging import TRAFFIC

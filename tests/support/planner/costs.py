@@ -1,7 +1,5 @@
 """Counts what each step of a plain job costs. A real runner's parts take their turns in the test's thread."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Compares what a step of a built-in job costs beside little data and beside much, early and late in the job."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Tables full of jobs that are no business of the caller's, and statistics that are not true."""
 
-from __future__ import annotations
-
 from typing import LiteralString
 
 from factories.jobs import make_kind

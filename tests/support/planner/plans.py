@@ -1,7 +1,5 @@
 """What the statements inside the functions do: their plans, as notices of the session that runs them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

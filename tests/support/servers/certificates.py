@@ -1,7 +1,5 @@
 """Certificates for the TLS servers of tests."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """The servers and databases that the tests run on: ours as root and as anybody, in memory where there is room."""
 
-from __future__ import annotations
-
 import atexit
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """A pgbouncer of the test's own, on 127.0.0.1, before a server of the tests."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A proxy in front of the real server that behaves like those of hosted databases."""
 
-from __future__ import annotations
-
 import socket
 import socketserver
 import threading

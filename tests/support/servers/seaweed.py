@@ -1,7 +1,5 @@
 """A real S3 server for tests: SeaweedFS on loopback, with telemetry off."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """A mail server for tests that stalls where it is told."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Sends mail without a queue or a log, on connections that stay open, until it is ended. Argument: their number."""
 
-from __future__ import annotations
-
 import os
 import smtplib
 import ssl

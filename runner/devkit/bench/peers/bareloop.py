@@ -4,8 +4,6 @@ One session, one statement, one audit row for each job; no lease, no heartbeat, 
 metrics. Its program is not the product's and nothing may be learnt from it but how quick the machine is.
 """
 
-from __future__ import annotations
-
 import sys
 from time import time
 from typing import Final

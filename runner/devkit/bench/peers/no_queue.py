@@ -3,8 +3,6 @@
 A backlog is one row that holds its size. A step is one committed insert.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The job of the scenario orm, for every system: read a row and insert another through an ORM, in one transaction."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any, Final

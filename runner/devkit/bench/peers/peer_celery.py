@@ -1,7 +1,5 @@
 """Celery with its prefork pool: bulk N | worker. BENCH_DSN is the URL of Redis."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Final

@@ -1,7 +1,5 @@
 """dbos: setup | bulk N | worker, for workflowhandlers.py and ormhandlers.py. BENCH_DSN is the database."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Dramatiq in one process: bulk N | worker. BENCH_DSN is the URL of Redis."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """pgqueuer: setup | bulk N | send N | worker. Needs pgqueuer, asyncpg and uvloop; BENCH_DSN is the database."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """procrastinate: setup | bulk N | send N | worker. Needs psycopg and uvloop too; BENCH_DSN is the database."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """What the handlers of the Python peers do: the same as benchhandlers.py, for the workload in BENCH_WORK."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The record that each handler writes when it starts: the "t" of its payload and the wall clock."""
 
-from __future__ import annotations
-
 import os
 import struct
 from time import time

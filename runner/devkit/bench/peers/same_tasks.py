@@ -1,7 +1,5 @@
 """One Celery application for both Redis and our queue: setup | bulk N | worker. BENCH_DSN names either."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Final

@@ -1,7 +1,5 @@
 """The `cool-downs` command, which lists and ends cool-downs."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import typer

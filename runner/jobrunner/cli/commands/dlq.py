@@ -1,7 +1,5 @@
 """The subcommand `dlq`: list, show, replay and discard the jobs in the dead letter queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Annotated, Any, Final

@@ -1,7 +1,5 @@
 """The subcommand `jobs`: list, show, retry and cancel jobs in any state."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The `kinds` command, which lists and registers job kinds."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The `limit` command, which shows and changes concurrency limits and rates."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Final
 from uuid import UUID

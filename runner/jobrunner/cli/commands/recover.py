@@ -1,7 +1,5 @@
 """The `recover` command, which takes back the jobs of runners that have vanished."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

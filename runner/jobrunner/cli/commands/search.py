@@ -1,7 +1,5 @@
 """The `jobs search` command, which finds jobs by key or payload."""
 
-from __future__ import annotations
-
 import json
 from typing import Annotated, Final
 

@@ -1,7 +1,5 @@
 """The `status` command, which shows job counts and health warnings."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from typing import Annotated, Final

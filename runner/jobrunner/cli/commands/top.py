@@ -1,7 +1,5 @@
 """The subcommand `top`: a live view of the queue in a terminal."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The option --cap: limits of this runner for the jobs per second of a kind."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container, Iterable
 

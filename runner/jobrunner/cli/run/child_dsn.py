@@ -1,7 +1,5 @@
 """Passes a supervisor's database on to its children. A function cannot be sent, so each child finds it again."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass, field
 from importlib import import_module

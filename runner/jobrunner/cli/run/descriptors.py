@@ -1,7 +1,5 @@
 """The open files and sockets of this process, which decide what a restart closes and whether a supervisor can serve."""
 
-from __future__ import annotations
-
 import os
 import socket
 import stat

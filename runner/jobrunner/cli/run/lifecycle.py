@@ -3,8 +3,6 @@
 A handler that wants this has the trait `lifecycle`.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ first job. By default its runner lets jobs finish at a shutdown, and takes one a
 main thread, because only there can a signal interrupt a blocking call, and the runner's loop moves to another thread.
 """
 
-from __future__ import annotations
-
 import contextvars
 import functools
 import logging

@@ -1,7 +1,5 @@
 """Shows the progress of --drain: a bar on a terminal, plain lines in a pipe, and a summary at the end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import monotonic

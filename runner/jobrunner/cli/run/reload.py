@@ -3,8 +3,6 @@
 The child stays in the terminal's process group, so it can read from the terminal, and it gets Ctrl-C and the hangup.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading

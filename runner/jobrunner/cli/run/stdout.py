@@ -1,7 +1,5 @@
 """Looks after what handlers print: it goes out line by line, and is discarded while nobody reads it."""
 
-from __future__ import annotations
-
 import errno
 import io
 import logging

@@ -1,7 +1,5 @@
 """Lets a runner wait for a built-in kind whose SQL is not installed yet."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable

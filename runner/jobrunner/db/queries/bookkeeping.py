@@ -1,7 +1,5 @@
 """The database calls of the installer: its settings, the installed version, and the files that were loaded last."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, LiteralString
 

@@ -1,7 +1,5 @@
 """Changes only the jobs that a confirmation has shown, for the dashboard and the prompts of the command line."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace

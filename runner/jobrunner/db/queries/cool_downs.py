@@ -1,7 +1,5 @@
 """Lists and ends cool-downs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 from uuid import UUID

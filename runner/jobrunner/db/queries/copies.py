@@ -1,7 +1,5 @@
 """The database calls about copies: what a restored dump has lost, and clearing the copy of a template."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 import psycopg

@@ -1,7 +1,5 @@
 """What an action does beyond its own jobs, for the dashboard and the prompts of the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 

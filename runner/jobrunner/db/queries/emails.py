@@ -1,7 +1,5 @@
 """What operators can ask about the mail of the built-in kind email_send."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 from uuid import UUID

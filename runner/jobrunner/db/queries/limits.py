@@ -1,7 +1,5 @@
 """Reads and changes the limits of kinds, shared limits and tenants, from the text that an operator types."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The calls for schedules, recovery, expiry and cleanup."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from jobrunner.db.call import Call, function_call, outcomes

@@ -1,7 +1,5 @@
 """The gauges of an exporter."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from jobrunner.db.call import Call, function_call

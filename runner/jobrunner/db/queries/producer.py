@@ -1,7 +1,5 @@
 """The functions and views of producers: enqueue a job, count jobs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The calls that a supervisor makes on behalf of a frozen or dead child."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The dashboard's queries about tenants. A tenant is a row with `tenant_id` and `tenant_name`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any

@@ -5,8 +5,6 @@ digests are saved. The fields that have kept their values split the list into ev
 has one item, or items that are alike. Later releases read the saved form.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections import Counter, defaultdict

@@ -5,8 +5,6 @@ saved with the next wait. Until then, a retry follows the order in which the val
 a best effort, because the handler may collect finished steps in any order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import threading

@@ -1,7 +1,5 @@
 """What each task or thread of a handler knows about itself. A new one starts with what its creator knew."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

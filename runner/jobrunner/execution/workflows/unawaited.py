@@ -1,7 +1,5 @@
 """Notices a step or wait that an async handler has forgotten to await, before the handler acts without it."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from time import sleep

@@ -1,7 +1,5 @@
 """A checksum of a row that changes when someone edits it, but not when a spreadsheet saves it again."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from hashlib import blake2s

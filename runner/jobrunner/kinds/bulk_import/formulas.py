@@ -1,7 +1,5 @@
 """Tells the saved result of a formula from the placeholder that a library writes instead."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 from xml.etree.ElementTree import Element

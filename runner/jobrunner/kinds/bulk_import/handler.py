@@ -1,7 +1,5 @@
 """The job kind bulk_import: stores the rows of an upload as entities, chunk by chunk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from threading import Semaphore

@@ -1,7 +1,5 @@
 """Finds the header of a table, and recognises further headers among its rows."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from itertools import chain, pairwise

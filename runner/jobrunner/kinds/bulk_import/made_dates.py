@@ -1,7 +1,5 @@
 """Finds the dates that a spreadsheet has made of texts by mistake. --unformatted says that a column's are meant."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final

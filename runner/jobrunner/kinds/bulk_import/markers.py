@@ -1,7 +1,5 @@
 """Recognises what exports and spreadsheets write in place of a value, or in front of it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from typing import Any, Final

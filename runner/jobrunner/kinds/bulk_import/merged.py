@@ -1,7 +1,5 @@
 """Merged cells share their value downwards, but never a whole key. Sideways, they would fill other attributes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

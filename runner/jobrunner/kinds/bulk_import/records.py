@@ -1,7 +1,5 @@
 """Reads JSON objects: one per line, or in an array."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

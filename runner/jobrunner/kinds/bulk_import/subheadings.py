@@ -1,7 +1,5 @@
 """Finds the rows that may be a report's subheadings. sql/kinds/import/_reject_subheadings.sql decides on them."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence

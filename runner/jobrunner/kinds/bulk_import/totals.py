@@ -1,7 +1,5 @@
 """Tells a row of totals from an entity that is called Total, by adding up the columns."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Reads one sheet of an xlsx workbook as a table. Needs the extra `import`."""
 
-from __future__ import annotations
-
 import pickle
 import zipfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The database call of cleanup_jobs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import psycopg

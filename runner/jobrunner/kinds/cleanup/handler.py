@@ -1,7 +1,5 @@
 """The job kind cleanup_jobs. Runners and pg_cron do the same upkeep; this job is a third way."""
 
-from __future__ import annotations
-
 from jobrunner.job import Context, Job
 from jobrunner.kinds.cleanup.db import cleanup_step
 

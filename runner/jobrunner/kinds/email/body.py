@@ -4,8 +4,6 @@ The parts nest as mixed(alternative(text, related(HTML, pictures)), files), with
 The email package encodes only the texts, because it would hold several copies of each attachment.
 """
 
-from __future__ import annotations
-
 from email.message import MIMEPart
 from email.policy import SMTP
 from secrets import token_hex

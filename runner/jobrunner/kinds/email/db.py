@@ -1,7 +1,5 @@
 """The database calls of email_send. They raise SQLSTATE MJ001 when the lease is lost."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 import psycopg

@@ -1,7 +1,5 @@
 """The job kind email_send: marks, sends and records one recipient after the other."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 from email.utils import format_datetime

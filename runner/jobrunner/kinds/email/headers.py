@@ -4,8 +4,6 @@ The email package folds a header by parsing it again. Depending on the Python ve
 the quotes of a long name, and decodes text that looks like an encoded word.
 """
 
-from __future__ import annotations
-
 import re
 from email.charset import Charset
 from email.headerregistry import Address

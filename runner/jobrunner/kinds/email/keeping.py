@@ -5,8 +5,6 @@ the place that another process needs at the server, and a process that gets no s
 So the only process that sends mail always keeps its sessions, and one of several only if it is about to use them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from jobrunner.job import Context

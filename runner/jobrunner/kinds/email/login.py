@@ -1,7 +1,5 @@
 """Logs in to an SMTP server, with a password or an OAuth token."""
 
-from __future__ import annotations
-
 import smtplib
 from base64 import b64encode
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The interface between email_send and a mail provider: one session, one recipient at a time."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

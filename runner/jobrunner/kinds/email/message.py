@@ -1,7 +1,5 @@
 """Builds the mails of an email_send payload, one for each recipient. No value of the payload can add a header."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from email.errors import MessageError
 from email.headerregistry import Address

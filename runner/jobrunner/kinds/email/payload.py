@@ -1,7 +1,5 @@
 """Reads and checks the payload of email_send. mdm._check_email applies the same rules at enqueue."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from email.errors import MessageError

@@ -1,7 +1,5 @@
 """Sends several SMTP commands in one round trip (RFC 2920), and notices a server that only claims to allow that."""
 
-from __future__ import annotations
-
 import math
 import smtplib
 import socket

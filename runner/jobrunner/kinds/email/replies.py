@@ -5,8 +5,6 @@ sender or the provider outlasts the job's attempts. Servers word both in too man
 an ordinary failure. Its retries give an operator days to repair an account.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Final, Literal

@@ -8,8 +8,6 @@ the limit, and further jobs wait for one of them to end instead of connecting. I
 and the last refusal starts the cool-down.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

@@ -1,7 +1,5 @@
 """Sends mail by SMTP with smtplib. Every stage has a timeout, and every mail a limit."""
 
-from __future__ import annotations
-
 import re
 import smtplib
 import socket

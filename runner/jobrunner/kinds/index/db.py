@@ -3,8 +3,6 @@
 Those that take a job raise SQLSTATE MJ001 when the lease is lost, MJ005 for a bad payload.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """aiohttp's connection pool, hardened for endpoints that anybody can register."""
 
-from __future__ import annotations
-
 import random
 import re
 import socket

@@ -1,7 +1,5 @@
 """The database calls of outbox_dispatch. They raise SQLSTATE MJ001 when the lease is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 from typing import Any, NamedTuple

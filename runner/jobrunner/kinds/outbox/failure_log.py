@@ -1,7 +1,5 @@
 """Logs failed posts. A delivery keeps only its last error, and none once a retry has succeeded."""
 
-from __future__ import annotations
-
 import logging
 from collections import OrderedDict
 from collections.abc import Callable

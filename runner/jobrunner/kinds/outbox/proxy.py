@@ -1,7 +1,5 @@
 """Checks the URL of the operator's proxy, and decides whether a post goes through it."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

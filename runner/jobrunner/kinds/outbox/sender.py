@@ -1,7 +1,5 @@
 """Shares a process's connections and memory among endpoints, so that silent ones cannot hold up the others."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence

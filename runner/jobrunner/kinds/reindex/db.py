@@ -1,7 +1,5 @@
 """The database call of reindex. It raises SQLSTATE MJ001 when the lease is lost, MJ005 for a bad payload."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import psycopg

@@ -1,7 +1,5 @@
 """The job kind reindex: rebuilds the search vectors of a tenant and type, chunk by chunk."""
 
-from __future__ import annotations
-
 from time import monotonic, sleep
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Copies ZIP members into a new archive with 32-bit headers, without unpacking them."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from itertools import chain

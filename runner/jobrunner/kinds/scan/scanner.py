@@ -1,7 +1,5 @@
 """The interface between virus_scan and a scanner: one content at a time, one verdict on the whole content."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

@@ -3,8 +3,6 @@
 It has its own thread, because a cleanup may take 60 seconds and must not delay a heartbeat.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

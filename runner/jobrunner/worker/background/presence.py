@@ -1,7 +1,5 @@
 """Tells recovery which sessions prove that this process lives, and when it will have stopped; see mdm._gone_runners."""
 
-from __future__ import annotations
-
 from math import inf
 from time import monotonic
 from typing import Final

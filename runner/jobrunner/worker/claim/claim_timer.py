@@ -1,7 +1,5 @@
 """Decides when to claim next: at once, after a notification, or at the next poll. It needs no database."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ running in the database, but must not start here. Their release skips locked row
 session's transaction.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from math import inf

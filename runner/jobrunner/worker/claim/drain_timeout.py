@@ -4,8 +4,6 @@
 that is down causes one after another. So --drain waits for them only briefly, unless jobs get done in between.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from math import inf

@@ -5,8 +5,6 @@ soon its jobs must start. A job that started later could run together with the j
 so the fetcher releases it instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Mapping
 from math import inf

@@ -4,8 +4,6 @@ A call has jobs of one kind and one tenant. It starts when it is full, or when o
 handler's `wait_seconds`. The jobs of ordinary handlers pass straight through.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ coming away empty. And PostgreSQL commits the transactions that notify one at a 
 and the standby. `Quiet` decides when that holds up the producers so much that the runner should poll instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from math import inf

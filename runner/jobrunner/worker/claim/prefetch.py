@@ -4,8 +4,6 @@ A claim asks for one job per free worker, plus as many as the workers have recen
 slow handlers, that adds none. In a backlog, a small claim is also "topped up" with a few more jobs.
 """
 
-from __future__ import annotations
-
 from math import ceil, inf
 from typing import Final
 

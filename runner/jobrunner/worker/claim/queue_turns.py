@@ -5,8 +5,6 @@ jobs, and leaves those out of the claim whose turn has not come. Priorities come
 one turn, in which the claim's own order applies. A runner without Celery tasks asks nothing, and leaves nothing out.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from itertools import groupby

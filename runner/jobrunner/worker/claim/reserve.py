@@ -6,8 +6,6 @@ is cut to the workers that they may still take. If it is full, the next claim le
 The database may keep one place of a claim empty for a kind that waits for a shared limit. That claim counts as full.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Decides when a process stops claiming for good, so that its supervisor replaces it."""
 
-from __future__ import annotations
-
 import logging
 from math import inf
 

@@ -1,7 +1,5 @@
 """Fires due schedules and resolves the waits that are over, on the fetcher's connection."""
 
-from __future__ import annotations
-
 import logging
 from time import monotonic
 

@@ -3,8 +3,6 @@
 The timers learn whether the runner might miss a notification only from here, as a `Reception`.
 """
 
-from __future__ import annotations
-
 from math import inf
 from time import monotonic
 

@@ -4,8 +4,6 @@ A shared transaction never fails a job, and is cancelled if it takes long. A job
 `LoneCommits`, and the statements of the others are sent again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import nullcontext, suppress

@@ -5,8 +5,6 @@ Python's switch interval of 5 ms. A shorter interval helps, but more switches co
 by side would lose a tenth of their speed. So it is short only while quick jobs pile up beside a long one.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

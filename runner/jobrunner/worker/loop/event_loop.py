@@ -1,7 +1,5 @@
 """The event loop on which all async handlers run: the runner's own, or that of the application that embeds it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The threads behind `asyncio.to_thread`. Each job has its own allowance, so hanging calls starve no other job."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """Notices when the event loop is blocked, and which job blocks it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Runs the jobs of a bulk handler: one call for all of them, and smaller ones if that fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import logging

@@ -3,8 +3,6 @@
 A thread cannot be killed. Its worker is replaced, and if that is not enough the process has to exit.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from time import monotonic

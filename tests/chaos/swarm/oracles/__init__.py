@@ -3,8 +3,6 @@
 Loosen an oracle only where the manual allows what happened.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from chaos.swarm.oracles import delivery, limits, traces, workflows

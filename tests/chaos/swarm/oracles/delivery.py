@@ -1,7 +1,5 @@
 """Each job is stored once, has its effect once, and ends for a good reason."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

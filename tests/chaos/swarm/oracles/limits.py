@@ -1,7 +1,5 @@
 """No job starts while a limit, a lock key, a pause or a cool-down should hold it back."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator
 from typing import Any, Final

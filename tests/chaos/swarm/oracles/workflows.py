@@ -1,7 +1,5 @@
 """Steps and waits give the right answers, and callbacks and schedules wait for whole workflows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`cancel` and `jobs cancel`, and their other name, `stop`."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

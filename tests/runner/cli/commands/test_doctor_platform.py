@@ -1,7 +1,5 @@
 """`jobrunner doctor` after a platform has changed its own tables."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

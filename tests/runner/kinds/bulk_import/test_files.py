@@ -1,7 +1,5 @@
 """From a file as people save it to entities, with import_file."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """No time in an endpoint, event or delivery, no reply and no error in a post disturbs another endpoint."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The handler of reindex: chunks of fitting size, the last one finishes, others' locks are waited out or snoozed."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """send_email, mark_email, record_email: the database half of email_send."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """What operators see of a mail: list_emails, and the server's reply in the job's history."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Email on a platform's own log, which has other keys, labels and defaults than ours."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import Connection, Row, actions, claim_one, rows, value

@@ -1,7 +1,5 @@
 """The database half of bulk_import: trigger, validation and chunks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID, uuid4

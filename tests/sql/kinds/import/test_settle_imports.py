@@ -1,7 +1,5 @@
 """mdm.settle_imports marks an import as failed if its job died without reporting."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

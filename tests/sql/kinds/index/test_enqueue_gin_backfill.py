@@ -1,7 +1,5 @@
 """The trigger that enqueues gin_backfill."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from factories.jobs import Connection, rows, value

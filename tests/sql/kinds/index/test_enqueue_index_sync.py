@@ -1,7 +1,5 @@
 """The trigger that enqueues index_sync: in the toggle's transaction, only when another index is wanted."""
 
-from __future__ import annotations
-
 from typing import Any, LiteralString
 from uuid import UUID
 

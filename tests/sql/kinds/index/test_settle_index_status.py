@@ -1,7 +1,5 @@
 """mdm.settle_index_status: a build whose job died without a word is failed in the end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

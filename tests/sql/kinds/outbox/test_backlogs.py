@@ -1,7 +1,5 @@
 """A claim does a bounded amount of work, and leaves nothing behind."""
 
-from __future__ import annotations
-
 import pytest
 
 from factories.jobs import call, claim, claim_one, finish, make_kind, make_tenant, value

@@ -1,7 +1,5 @@
 """Dispatched events go once they are older than outbox_dispatch keeps its jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """A login that builds indexes owns the table for that. Its DDL is that of index builds and no other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The trigger of our stand-in: vectors are right while rows change."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

@@ -1,7 +1,5 @@
 """mdm.reindex_chunk: rows of one tenant and type, chunk by chunk, beside writers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from threading import Thread
 from time import monotonic

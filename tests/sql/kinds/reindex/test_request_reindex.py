@@ -1,7 +1,5 @@
 """mdm.request_reindex: a steward's reindex, one a tenant and type while it waits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID, uuid4

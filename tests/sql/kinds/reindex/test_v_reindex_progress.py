@@ -1,7 +1,5 @@
 """v_reindex_progress: an operator sees how far a reindex has come."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """The trigger of attachments, attachment_to_scan, record_scan and fail_scan: the database half of virus_scan."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID, uuid4

@@ -1,7 +1,5 @@
 """mdm.settle_scans: an attachment whose scan died without a word is failed in the end, never clean."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

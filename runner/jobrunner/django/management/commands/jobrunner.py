@@ -1,7 +1,5 @@
 """`manage.py jobrunner`: the jobrunner command, with the project's database and handlers."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys
