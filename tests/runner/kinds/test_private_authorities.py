@@ -1,4 +1,4 @@
-"""Mail and webhooks trust a company's authority on every Python. Its strict checks are the default from 3.13."""
+"""Mail and webhooks trust a company's authority that Python's strict X.509 checks would refuse."""
 
 import asyncio
 import ssl
@@ -25,7 +25,7 @@ def error_of_mail(tls, server, ca_file):
     [mail] = compose({"to": ["a@example.org"], "subject": "s", "text": "t"}, SENDER)
     with postbox(**{"ssl_context" if tls == "tls" else "tls_context": server}) as (box, port):
         try:
-            with SessionPool().session(SmtpSettings("localhost", port, SENDER, tls, ca_file=str(ca_file))) as session:
+            with SessionPool().session(SmtpSettings("localhost", port, SENDER, tls, ca_file=ca_file)) as session:
                 session.send(mail)
         except MailUnavailable as error:
             return str(error)
@@ -34,7 +34,7 @@ def error_of_mail(tls, server, ca_file):
 
 
 def error_of_webhook(server, ca_file):
-    settings = WebhookSettings(30.0, 8, (ip_network("127.0.0.1"),), str(ca_file))
+    settings = WebhookSettings(30.0, 8, (ip_network("127.0.0.1"),), ca_file)
     poster = http.HttpPoster(settings, lambda *_: ["127.0.0.1"])
     with hooks(server) as consumer:
         return asyncio.run(poster.post(f"https://localhost:{consumer.port}/", SECRET, "evt_1", "{}")).error
@@ -45,34 +45,35 @@ def error_of(request):
     return error_of_webhook if request.param == "webhook" else partial(error_of_mail, request.param)
 
 
-def test_authority_in_the_ca_file_is_trusted(error_of, tmp_path):
+@pytest.fixture(params=["our CA file", "the system"])
+def trust(request, monkeypatch):
+    """Trust an authority in one of two ways, and return the setting of our CA file."""
+    if request.param == "our CA file":
+        return str
+    return lambda authority: monkeypatch.setenv("SSL_CERT_FILE", str(authority))
+
+
+def test_trusted_authority_is_accepted(error_of, trust, tmp_path):
     ca_file, server = company_signed(tmp_path, "localhost")
-    assert error_of(server, ca_file) is None
+    assert error_of(server, trust(ca_file)) is None
 
 
-def test_wrong_name_is_refused(error_of, tmp_path):
+def test_wrong_name_is_refused(error_of, trust, tmp_path):
     ca_file, server = company_signed(tmp_path, "other.example")
-    assert "Hostname mismatch" in error_of(server, ca_file)
+    assert "Hostname mismatch" in error_of(server, trust(ca_file))
 
 
-def test_expired_certificate_is_refused(error_of, tmp_path):
+def test_expired_certificate_is_refused(error_of, trust, tmp_path):
     ca_file, server = company_signed(tmp_path, "localhost", expiry_year=2001)
-    assert "certificate has expired" in error_of(server, ca_file)
+    assert "certificate has expired" in error_of(server, trust(ca_file))
 
 
-def test_unknown_authority_is_refused(error_of, tmp_path):
+def test_unknown_authority_is_refused(error_of, trust, tmp_path):
     _, server = company_signed(tmp_path, "localhost")
-    assert "unable to get local issuer" in error_of(server, self_signed(tmp_path)[0])
+    assert "unable to get local issuer" in error_of(server, trust(self_signed(tmp_path)[0]))
 
 
-@pytest.mark.parametrize("kind", ["SMTP", "WEBHOOK"])
-def test_ca_file_clears_only_the_strict_flag_of_its_own_kind(kind, tmp_path):
-    ca_file = str(self_signed(tmp_path)[0])
-    environ = {"JOBRUNNER_SMTP_HOST": "localhost", "JOBRUNNER_SMTP_FROM": "a@example.org"}
-    environ[f"JOBRUNNER_{kind}_CA_FILE"] = ca_file
-    flags = {
-        "SMTP": SmtpSettings.from_environ(environ).tls_context().verify_flags,
-        "WEBHOOK": http._tls(WebhookSettings.from_environ(environ).ca_file).verify_flags,
-    }
-    default = ssl.create_default_context(cafile=ca_file).verify_flags
-    assert flags == dict.fromkeys(flags, default) | {kind: default & ~ssl.VERIFY_X509_STRICT}
+def test_only_the_strict_flag_is_cleared():
+    expected = ssl.create_default_context().verify_flags & ~ssl.VERIFY_X509_STRICT
+    assert SmtpSettings("localhost", 587, SENDER).tls_context().verify_flags == expected
+    assert http._tls(None).verify_flags == expected
