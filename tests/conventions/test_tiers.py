@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tiers import TESTS, TIERS, is_left_out, split
+from tiers import TESTS, TIERS, UNSAMPLED_PATHS, is_left_out, sample, split
 
 
 def case(file, **markers):
@@ -32,6 +32,18 @@ def test_every_nth_case_is_quick_and_the_others_are_slow():
     items = [case("sql/test_states.py", quick={"every": 3}) for _ in range(5)]
     assert split(items, "quick")[0] == [items[0], items[3]]
     assert split(items, "slow")[0] == [items[1], items[2], items[4]]
+
+
+def test_sample_has_the_first_case_of_each_test():
+    items = [case(file) for file in ("e2e/test_runner.py", "e2e/test_runner.py", "e2e/test_pooler.py")]
+    assert sample(items) == ([items[0], items[2]], [items[1]])
+
+
+@pytest.mark.parametrize("folder", ["races", "properties", "runner/supervisor", "docs"])
+def test_sample_has_every_race_model_and_page(folder):
+    items = [case(f"{folder}/test_it.py") for _ in range(2)]
+    assert sample(items) == (items, [])
+    assert all((TESTS / path).exists() for path in UNSAMPLED_PATHS)
 
 
 def test_races_models_and_the_supervisor_do_not_wait_for_a_release():

@@ -30,6 +30,15 @@ SLOW_PATHS = (
     "runner/web/test_mounted.py",
     "runner/web/test_remedies.py",
 )
+# Each case of these tests is a behaviour of its own, such as a race, a page or a fault, so a sample has them all.
+UNSAMPLED_PATHS = (
+    "docs",
+    "e2e/test_chaos.py",
+    "properties",
+    "races",
+    "releases",
+    "runner/supervisor",
+)
 
 
 @cache
@@ -61,3 +70,14 @@ def split(items, tier):
         case = next(cases[item.path, item.originalname])
         (chosen if tier_of(item, case) == tier else others).append(item)
     return chosen, others
+
+
+def sample(items):
+    """Return the first case of each test, and the other cases. Under UNSAMPLED_PATHS, every case counts as a test."""
+    cases = defaultdict(count)
+    chosen, repeats = [], []
+    for item in items:
+        is_first = next(cases[item.path, item.originalname]) == 0
+        is_unsampled = any(item.path.is_relative_to(TESTS / path) for path in UNSAMPLED_PATHS)
+        (chosen if is_first or is_unsampled else repeats).append(item)
+    return chosen, repeats
