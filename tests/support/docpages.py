@@ -324,3 +324,9 @@ def environment(url: str, psql_dir: Path) -> dict[str, str]:
         "PGUSER": dsn["user"],
         "PGDATABASE": dsn["dbname"],
     }
+
+
+def quoted_links(*search: str) -> set[str]:
+    """Return the links to the manual that `git grep` finds with these commits and paths."""
+    grep = ["git", "grep", "-IohE", r"docs/[a-z/-]+\.md(#[a-z0-9_-]+)?", *search]
+    return set(subprocess.run(grep, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split())

@@ -16,7 +16,7 @@ INCLUDE: Final = re.compile(r"\\ir (\S+)")
 
 @cache
 def data_dir(name: str) -> Path:
-    """Return the directory `sql` or `migrations`: of the installed wheel, else of the checkout."""
+    """Return the directory `sql`, `migrations` or `docs`: of the installed wheel, else of the checkout."""
     here = Path(__file__).resolve().parents[1]
     candidates = (here / "_data" / name, here.parents[1] / name)
     found = next((path for path in candidates if path.is_dir()), None)

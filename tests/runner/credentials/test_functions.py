@@ -65,7 +65,7 @@ def test_bad_name_is_refused_without_showing_a_password(vault, name, said):
 
 
 def test_every_command_with_dsn_has_dsn_from():
-    commands = [load_subcommand(name) for name in SUBCOMMANDS]
+    commands = [load_subcommand(name) for name in SUBCOMMANDS if name != "docs"]  # it uses no database
     commands = [each for command in commands for each in getattr(command, "commands", {"": command}).values()]
     assert len(commands) > 30
     for command in commands:
