@@ -10,10 +10,9 @@ from installed import dump, install, notices_of
 @pytest.mark.parametrize(
     "installer", ["migrate", *(pytest.param(name, marks=pytest.mark.release) for name in ("psql", "plain SQL"))]
 )
+@pytest.mark.usefixtures("nonstandard_strings")
 def test_installation_is_the_usual_one_and_redacts_a_failure(pg_server, empty_dsn, fresh_dsn, connect, installer):
     owner = connect(dsn=empty_dsn)
-    if owner.info.server_version >= 190000:
-        pytest.skip("PostgreSQL 19 cannot turn standard_conforming_strings off")
     owner.execute(f"alter database {owner.info.dbname} set standard_conforming_strings = off")
     conn = connect(dsn=empty_dsn)
     said = notices_of(conn)

@@ -36,10 +36,9 @@ def test_error_fingerprint_keeps_what_errors_have_in_common(conn: Connection, er
     assert blanked(conn, shown) == shown, "a group is a filter: what is blanked stays as it is"
 
 
+@pytest.mark.usefixtures("nonstandard_strings")
 def test_error_fingerprint_does_not_depend_on_the_session(connect: Callable[..., Connection]) -> None:
     """With standard_conforming_strings off a backslash in a pattern would be dropped."""
-    if connect().info.server_version >= 190000:
-        pytest.skip("PostgreSQL 19 cannot turn standard_conforming_strings off")
     session = connect(options="-c standard_conforming_strings=off -c escape_string_warning=off")
     assert blanked(session, "no order 4711\nx") == "no order …"
 

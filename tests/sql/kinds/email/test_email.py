@@ -89,6 +89,7 @@ def test_send_email_refuses_an_invalid_message(conn: Connection, tenant: UUID, c
         send_email(conn, tenant, **changed)
 
 
+@pytest.mark.usefixtures("nonstandard_strings")
 def test_address_check_does_not_depend_on_standard_conforming_strings(connect: Connect, tenant: UUID) -> None:
     session = connect(options="-c standard_conforming_strings=off -c escape_string_warning=off")
     for bad in ("a\\b@example.org", "\u00e4@example.org"):

@@ -24,7 +24,7 @@ def add_indexes(conn, count):
 def test_warning_comes_with_the_indexes(conn):
     assert rows(conn, WARNING) == []
     with conn.transaction(force_rollback=True):
-        add_indexes(conn, 200)
+        add_indexes(conn, 3 * int(value(conn, "show max_locks_per_transaction")) + 8)
         assert [row["amount"] for row in rows(conn, WARNING)] == [value(conn, INDEXES)]
 
 

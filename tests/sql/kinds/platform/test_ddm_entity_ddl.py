@@ -59,6 +59,7 @@ def test_other_ddl_is_refused(connect: Callable[..., Connection], statement: str
         connect(role="mdm_indexer").execute(statement.encode())
 
 
+@pytest.mark.usefixtures("nonstandard_strings")
 def test_strings_that_are_read_otherwise_are_refused(connect: Callable[..., Connection]) -> None:
     indexer = connect(role="mdm_indexer")
     indexer.execute("set standard_conforming_strings = off")

@@ -116,8 +116,11 @@ def test_any_text_finds_itself(search, text):
     assert finds(search, entity(key=f"word {text}"), f"word {text}")
 
 
-def test_search_does_not_depend_on_the_sessions_settings(conn):
-    conn.execute("set standard_conforming_strings = off; set default_text_search_config = german")
+@pytest.mark.parametrize("setting", ["standard_conforming_strings = off", "default_text_search_config = german"])
+def test_search_does_not_depend_on_the_sessions_settings(conn, request, setting):
+    if "strings" in setting:
+        request.getfixturevalue("nonstandard_strings")
+    conn.execute(f"set {setting}")
     assert finds(conn, entity("<b>MAN</b> K&uuml;hler ½"), "man Kuehler 1")
 
 
