@@ -41,7 +41,7 @@ def why_no_kinds(conn: Connection) -> NoKinds | None:
     if bookkeeping.has_kinds(conn):
         return None
     if not bookkeeping.is_installed(conn):
-        return NoKinds("this database has no schema mdm", INSTALL)
+        return NoKinds("mdm jobs is not installed in this database", INSTALL)
     return NoKinds(NOT_INSTALLED, INSTALL if bookkeeping.uses_roles(conn) else NEEDS_ROLES)
 
 
