@@ -3,9 +3,10 @@
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from inspect import isawaitable
+from operator import itemgetter
 from typing import Any, Final, LiteralString
 
-from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
+from jobrunner.client.queries import ROLLBACK_TO_SAVEPOINT, SAVEPOINT, TRY_FINISH
 from jobrunner.client.server_error import server_error
 from jobrunner.client.transaction import execute, is_pipelined, query
 from jobrunner.execution.completion_retry import CompletionRetry
@@ -38,6 +39,36 @@ class Completion:
         self._document = document
         self._report = report
         self._final_sqlstates = final_sqlstates
+
+    def run_at_once(self, retry: CompletionRetry, *, may_block: bool) -> Any:
+        """Do what `run` does in one round trip, or in two if the transaction has not written yet.
+
+        A rejection or autocommit mode is left to `run`, which meets it again and raises the error.
+        """
+        if is_pipelined(self._transaction):  # the savepoint has no round trip of its own there
+            return self.run(retry, may_block=may_block)
+        with self._requiring_transaction():
+            answer = self._try_finish()
+            if isawaitable(answer):
+                return self._run_at_once_async(answer, retry)
+            if answer == "unwritten":
+                answer = self._try_finish()
+            if answer == "done":
+                return self._report(True)
+        return self.run(retry, may_block=may_block)
+
+    async def _run_at_once_async(self, first_try: Awaitable[str], retry: CompletionRetry) -> None:
+        with self._requiring_transaction():
+            answer = await first_try
+            if answer == "unwritten":
+                answer = await self._try_finish()
+            if answer == "done":
+                self._report(True)
+                return
+        await self.run(retry, may_block=False)
+
+    def _try_finish(self) -> Any:
+        return query(self._transaction, TRY_FINISH, self._document, itemgetter(0))
 
     def run(self, retry: CompletionRetry | None, *, may_block: bool) -> Any:
         """Finish the job. Returns an awaitable for an asynchronous driver.
@@ -85,7 +116,7 @@ class Completion:
         """
         try:
             yield
-        except Exception as error:
+        except BaseException as error:  # a handler may also catch the cancellation of its call
             if server_error(error).sqlstate == NO_ACTIVE_TRANSACTION:
                 raise RuntimeError(NO_TRANSACTION) from None
             self._report(False)  # an ORM flushes its writes here

@@ -24,17 +24,23 @@ class FinishCalls:
 
     Attributes:
         unawaited: How many have returned a coroutine that has not started.
+        running: How many have started and not ended.
     """
 
     def __init__(self) -> None:
         self.unawaited = 0
+        self.running = 0
         self._count = 0
         self._error: Exception | None = None
 
     def make(self, finish: Callable[[], Any]) -> Any:
         """Make a call. Returns a coroutine if `finish` does."""
         self._count += 1
-        answer = on_error(finish, self._note_error)
+        self.running += 1
+        try:
+            answer = on_error(finish, self._note_error)
+        finally:
+            self.running -= 1
         if not iscoroutine(answer):
             return answer
         self.unawaited += 1
@@ -45,7 +51,11 @@ class FinishCalls:
     async def finish(self, answer: Awaitable[None]) -> None:
         """Complete an asynchronous call. Python's own warning shows this name if the handler does not await it."""
         self.unawaited -= 1
-        await answer
+        self.running += 1
+        try:
+            await answer
+        finally:
+            self.running -= 1
 
     def is_repeat(self, error: BaseException | None) -> bool:
         """Whether the handler's error is that of a call which came after another had ended the job."""
