@@ -13,6 +13,7 @@ from typing import Any, Final
 from jobrunner.errors import JobrunnerError
 from jobrunner.job import traits_of
 from jobrunner.platforms import SIGNAL_CHECK_SECONDS
+from jobrunner.util.signatures import signature_of
 
 USAGE: Final = "@jobs.lifespan takes a function without parameters that yields once, where the jobs are to run"
 
@@ -65,7 +66,7 @@ class Hook:
         if not self.is_async and not inspect.isgeneratorfunction(generator):
             raise TypeError(USAGE)
         try:
-            inspect.signature(function).bind()
+            signature_of(function).bind()
         except TypeError:
             raise TypeError(USAGE) from None
         self.name = f"{generator.__module__}.{generator.__qualname__}"

@@ -1,8 +1,8 @@
 """Selects the kinds that a runner serves: by name, pattern and queue."""
 
 from collections.abc import Iterable, Mapping
-from fnmatch import fnmatchcase
 from typing import Final
+lazy from fnmatch import fnmatchcase
 
 from jobrunner.errors import UsageError
 from jobrunner.job import Handler, traits_of

@@ -1,6 +1,5 @@
 """The option --dsn-from MODULE:FUNCTION, which every command with --dsn has."""
 
-import inspect
 import os
 from collections.abc import Callable
 from functools import wraps
@@ -12,6 +11,7 @@ from jobrunner.cli.signatures import add_option
 from jobrunner.db.dsn import FunctionName, function_name, resolve_dsn
 from jobrunner.db.dsn_function import Dsn
 from jobrunner.errors import UsageError
+from jobrunner.util.signatures import signature_of
 
 
 def find_dsn(option: str | None) -> Dsn:
@@ -36,7 +36,7 @@ def either(dsn: str | None, dsn_from: str | None) -> str | None:
 
 def with_dsn_from(command: Callable[..., None]) -> Callable[..., None]:
     """Add --dsn-from to a subcommand that has the parameter `dsn`, which then gets the value of either option."""
-    parameters = inspect.signature(command).parameters
+    parameters = signature_of(command).parameters
     if "dsn" not in parameters or "dsn_from" in parameters:
         return command
 

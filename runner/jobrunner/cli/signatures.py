@@ -1,13 +1,14 @@
 """Gives a subcommand's wrapper an option that the subcommand's own function does not have."""
 
-import inspect
 from collections.abc import Callable
 from typing import Any
+
+from jobrunner.util.signatures import signature_of
 
 
 def add_option(wrapper: Callable[..., None], name: str, annotation: Any, *, after: str) -> None:
     """Add a parameter to the signature and annotations of a wrapper, from which Typer reads a command's options."""
-    signature = inspect.signature(wrapper, eval_str=True)
+    signature = signature_of(wrapper)
     parameters = list(signature.parameters.values())
     position = list(signature.parameters).index(after)
     parameters.insert(position + 1, parameters[position].replace(name=name, annotation=annotation, default=None))

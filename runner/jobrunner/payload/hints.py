@@ -1,16 +1,23 @@
 """Reads annotations: the fields of a class, its type arguments, and the members of a union."""
 
+import inspect
 import sys
+from annotationlib import Format, call_evaluate_function
+from collections import abc
+from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from types import NoneType, SimpleNamespace, get_original_bases
 from typing import (
     Annotated,
     Any,
     Final,
+    Literal,
+    NewType,
     NoExtraItems,
     NotRequired,
     ReadOnly,
     Required,
+    TypeAliasType,
     TypeVar,
     get_args,
     get_origin,
@@ -19,15 +26,95 @@ from typing import (
 
 QUALIFIERS: Final = (Required, NotRequired, ReadOnly, Final)  # these say nothing about the value
 EXTRA_ITEMS: Final = "__extra_items__"  # among the annotations of a TypedDict, that of its other keys
+CONTAINERS: Final = (
+    abc.Collection,
+    abc.Iterable,
+    abc.Mapping,
+    abc.MutableMapping,
+    abc.MutableSequence,
+    abc.Sequence,
+)
+
+
+def evaluated(annotation: Any, owner: Any) -> Any:
+    """Evaluate the texts and forward references in an annotation of a function, class or alias. Raises NameError.
+
+    Linters move the import of `Sequence` under TYPE_CHECKING, and `Sequence[int]` is clear without it. A bare
+    `Mapping` may be a class of the application.
+    """
+    names = _global_names(owner)
+    text = repr(annotation)
+    known = {each.__name__: each for each in CONTAINERS if f"{each.__name__}[" in text and each.__name__ not in names}
+    known |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
+    return get_type_hints(SimpleNamespace(__annotations__={"": annotation}), names, known, include_extras=True)[""]
+
+
+def _global_names(owner: Any) -> dict[str, Any]:
+    """Return the names that the annotations of a function, an alias, or a class and its bases may use."""
+    if not isinstance(owner, type | TypeAliasType):
+        return getattr(inspect.unwrap(owner), "__globals__", {})
+    modules = [sys.modules.get(each.__module__) for each in getattr(owner, "__mro__", [owner])]
+    return {name: value for module in reversed(modules) if module for name, value in vars(module).items()}
+
+
+def require_resolved(hint: Any) -> None:
+    """Raise NameError if a name behind an alias or in a field is not defined, so that no value could be restored."""
+    seen = {}  # by identity, because an annotation need not be hashable
+    pending = [hint]
+    while pending:
+        hint = pending.pop()
+        base = get_origin(hint) or hint
+        if base is not Literal:
+            pending += get_args(hint)[:1] if base is Annotated else get_args(hint)
+        if id(base) not in seen:
+            seen[id(base)] = base
+            pending += _behind(hint)
+
+
+def _behind(hint: Any) -> list[Any]:
+    """Return the annotations by which the decoder restores a value of this one, apart from its arguments."""
+    base = get_origin(hint) or hint
+    if isinstance(base, TypeAliasType):
+        return [substituted(aliased_by(base), hint)]
+    if isinstance(base, NewType):
+        return [base.__supertype__]
+    if isinstance(base, TypeVar):
+        return [stands_for(base)]
+    if not isinstance(base, type) or hasattr(base, "__pydantic_validator__"):
+        return []
+    is_named_tuple = issubclass(base, tuple) and hasattr(base, "_fields")
+    has_fields = is_dataclass(base) or is_named_tuple or hasattr(base, "__required_keys__")
+    return [*class_hints(hint).values()] if has_fields else []
+
+
+@lru_cache(maxsize=1024)
+def aliased_by(alias: Any) -> Any:
+    """Return what a `type` statement stands for. Raises NameError."""
+    try:
+        return alias.__value__
+    except NameError:
+        return evaluated(call_evaluate_function(alias.evaluate_value, Format.FORWARDREF), alias)
 
 
 def class_hints(hint: Any) -> dict[str, Any]:
     """Return the annotations of a class, with the type arguments of `hint` and its bases. Raises NameError."""
-    hints = _with_base_arguments(get_origin(hint) or hint)
-    return {name: substituted(each, hint) for name, each in hints.items()} if get_args(hint) else hints
+    return _with_arguments(_of_fields(get_origin(hint) or hint), hint)
 
 
 @lru_cache(maxsize=1024)
+def _of_fields(cls: Any) -> dict[str, Any]:
+    """Leave out what cannot be resolved and is no field, such as a ClassVar."""
+    hints = _with_base_arguments(cls)
+    for name in [each.name for each in fields(cls)] if is_dataclass(cls) else hints:
+        if isinstance(hints.get(name), NameError):
+            raise NameError(f"{hints[name]} in {cls.__name__}.{name}")
+    return {name: each for name, each in hints.items() if not isinstance(each, NameError)}
+
+
+def _with_arguments(hints: dict[str, Any], generic: Any) -> dict[str, Any]:
+    return {name: substituted(each, generic) for name, each in hints.items()} if get_args(generic) else hints
+
+
 def _with_base_arguments(cls: Any) -> dict[str, Any]:
     """Fill in what a class has given to its bases: `T` of `Reply[T]` is Decimal in `class Price(Reply[Decimal])`."""
     declared = _declared(cls)
@@ -36,21 +123,28 @@ def _with_base_arguments(cls: Any) -> dict[str, Any]:
         origin = get_origin(base) or base
         if isinstance(origin, type):
             inherited = _declared(origin)
-            for name, each in class_hints(base).items():
+            for name, each in _with_arguments(_with_base_arguments(origin), base).items():
                 if name not in declared or declared[name] == inherited.get(name):
                     hints[name] = each
     return hints
 
 
 def _declared(cls: type) -> dict[str, Any]:
-    hints = get_type_hints(cls, include_extras=True)
-    extra = vars(cls).get(EXTRA_ITEMS, NoExtraItems)
-    if extra is not NoExtraItems:  # it may be a text
-        names = vars(sys.modules[cls.__module__]) if cls.__module__ in sys.modules else {}
-        variables = {each.__name__: each for each in cls.__type_params__}
-        annotated = SimpleNamespace(__annotations__={EXTRA_ITEMS: extra})
-        hints |= get_type_hints(annotated, names, variables, include_extras=True)
-    return hints
+    """Return the annotations of a class, with a NameError in place of each that cannot be resolved."""
+    try:
+        hints = get_type_hints(cls, include_extras=True)
+    except NameError:
+        partial = get_type_hints(cls, include_extras=True, format=Format.FORWARDREF)
+        hints = {name: _evaluated_or_error(each, cls) for name, each in partial.items()}
+    extra = vars(cls).get(EXTRA_ITEMS, NoExtraItems)  # it may be a text
+    return hints if extra is NoExtraItems else hints | {EXTRA_ITEMS: _evaluated_or_error(extra, cls)}
+
+
+def _evaluated_or_error(annotation: Any, cls: type) -> Any:
+    try:
+        return evaluated(annotation, cls)
+    except NameError as error:
+        return error
 
 
 def substituted(hint: Any, generic: Any) -> Any:

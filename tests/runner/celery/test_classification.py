@@ -1,6 +1,6 @@
 """Each of Celery's settings, call options and signals is honoured, obsolete, warned of or refused."""
 
-from inspect import Parameter, signature
+from inspect import Parameter, signature  # noqa: TID251
 
 from celery import Celery, Task, signals
 from celery.app.amqp import AMQP
