@@ -3,6 +3,7 @@
 import re
 from collections.abc import Hashable
 from functools import lru_cache
+from string.templatelib import Interpolation, Template
 from typing import Any, Final
 
 import psycopg
@@ -93,7 +94,7 @@ def prepare(sql: Any, params: Any) -> tuple[Statement, bool]:
     try:
         statement = capture(sql, params)
     except TypeError:  # a job from `new` may hold values that only the encoding of arguments knows, such as a UUID
-        statement = capture(sql, _with_our_encoding(params))
+        statement = capture(_encoded(sql), _with_our_encoding(params))
     notifies = (_check_cached if len(statement.sql) <= CACHED_CHARACTERS else _check)(statement.sql)
     if len(statement.params) > MAX_PARAMETERS:
         raise psycopg.OperationalError(
@@ -103,12 +104,20 @@ def prepare(sql: Any, params: Any) -> tuple[Statement, bool]:
 
 
 def _with_our_encoding(params: Any) -> Any:
-    def encoded(value: Any) -> Any:
-        return type(value)(value.obj, dump) if isinstance(value, Json | Jsonb) and value.dumps is None else value
-
     if isinstance(params, dict):
-        return {name: encoded(value) for name, value in params.items()}
-    return [*map(encoded, params)] if isinstance(params, list | tuple) else params
+        return {name: _encoded(value) for name, value in params.items()}
+    return [*map(_encoded, params)] if isinstance(params, list | tuple) else params
+
+
+def _encoded(value: Any) -> Any:
+    match value:
+        case Json() | Jsonb() if value.dumps is None:
+            return type(value)(value.obj, dump)
+        case Template():
+            return Template(*map(_encoded, value))
+        case Interpolation(inner, expression, conversion, format_spec):
+            return Interpolation(_encoded(inner), expression, conversion, format_spec)
+    return value
 
 
 def _size_bytes(statement: Statement) -> int:
