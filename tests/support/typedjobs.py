@@ -1,6 +1,7 @@
 """How an application uses `Jobs`. Type checkers must refuse the lines that end with `# wrong`, and no others.
 
-mypy does not notice a missing argument (`# missing`): it takes the first parameter for `ctx`, whatever its type is.
+mypy may not notice a missing argument (`# missing`): it takes the first parameter for `ctx`, whatever its type is.
+ty may not notice that either, nor an unknown option (`# unknown`).
 """
 
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 from sqlalchemy.orm import Session
 
 from jobrunner import AsyncContext, BulkContext, Context, Job, Jobs, JobStatus, ScheduleStatus, Signal
+from jobrunner.testing import FakeContext
 
 jobs = Jobs()
 
@@ -110,7 +112,7 @@ def enqueue(session: Session, connection: psycopg.Connection[Any], anything: Any
     report.enqueue(connection)  # missing
     ship_order.options(priority="high")  # wrong
     jobs.handler(max_attempts="many")  # wrong
-    jobs.handler(retries=5)  # wrong
+    jobs.handler(retries=5)  # unknown
 
 
 async def enqueue_async(
@@ -152,6 +154,14 @@ async def workflow_async(ctx: AsyncContext, order_id: int) -> None:
     workflow_async.new(order_id="8")  # wrong
     ctx.wait("approval", Signal("go"))  # wrong
     ctx.step("charge", print)  # wrong
+
+
+def write(ctx: Context, bulk_ctx: BulkContext, order_id: int) -> None:
+    ctx.write(t"insert into parcel values ({order_id})")
+    ctx.write("insert into parcel values (%s)", [order_id])
+    bulk_ctx.write(t"insert into parcel values ({order_id})")
+    report(FakeContext(), datetime.now(UTC))
+    ctx.write(order_id)  # wrong
 
 
 class Unannotated:
@@ -204,7 +214,7 @@ async def schedules(session: Session, async_session: AsyncSession, tenant: str) 
     jobs.schedules.set(session, "weekly", "@weekly", ship_order.new(order_id="7"))  # wrong
     jobs.schedules.set(session, "weekly", "@weekly", ship_order)  # wrong
     jobs.schedules.set(session, "weekly", "@weekly", job, missed="never")  # wrong
-    jobs.schedules.preview(session, "@daily", zone="UTC")  # wrong
+    jobs.schedules.preview(session, "@daily", zone="UTC")  # unknown
     jobs.create_tenant(session, 7)  # wrong
 
 
