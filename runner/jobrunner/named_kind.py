@@ -2,8 +2,9 @@
 
 from typing import Any
 
+from jobrunner.frameworks import with_trace
 from jobrunner.job import Job
-from jobrunner.kind import Kind, Shared, with_trace
+from jobrunner.kind import Kind, Shared
 from jobrunner.settings import Options, columns
 
 

@@ -13,7 +13,7 @@ from sqlalchemy.pool import NullPool
 from factories.jobs import make_kind, value
 from jobrunner import Jobs, UncommittedJobWarning
 from jobrunner.testing import enqueued, run_due
-from orms import IS_SQLALCHEMY_1, engine_of, url_of
+from orms import engine_of, url_of
 
 jobs = Jobs()
 
@@ -43,7 +43,7 @@ def warned(conn):
         ("savepoint enqueue release", 0, True),
         ("savepoint enqueue undo", 0, False),
         ("enqueue savepoint undo", 0, True),
-        ("savepoint enqueue commit", *((0, True) if IS_SQLALCHEMY_1 else (1, False))),  # 1.4 commits only the savepoint
+        ("savepoint enqueue commit", 1, False),
         ("savepoint enqueue rollback", 0, False),
         ("savepoint savepoint enqueue release undo", 0, False),
         ("enqueue raise", 0, False),
@@ -101,7 +101,6 @@ def test_job_that_survives_the_close_does_not_warn(dsn, conn, warned):
     assert (value(conn, "select count(*) from mdm.aa_job"), warned) == (2, [])
 
 
-@pytest.mark.skipif(IS_SQLALCHEMY_1, reason="it has no join_transaction_mode")
 @pytest.mark.parametrize(("mode", "stored", "warns"), [("rollback_only", 1, False), ("create_savepoint", 0, True)])
 def test_session_that_chooses_an_open_connection_warns_only_of_a_lost_job(mode, stored, warns, dsn, conn, warned):
     class RoutingSession(Session):  # like that of Flask-SQLAlchemy
@@ -120,7 +119,7 @@ def test_session_that_began_the_transaction_of_its_connection_warns(dsn, conn, w
 
 
 def test_sharded_session_enqueues(dsn, conn, warned):
-    names = ("shard_chooser", "id_chooser" if IS_SQLALCHEMY_1 else "identity_chooser", "execute_chooser")
+    names = ("shard_chooser", "identity_chooser", "execute_chooser")
     choosers = dict.fromkeys(names, lambda *args, **kwargs: ["a"])
     with ShardedSession(shards={"a": engine_of(dsn)}, **choosers) as session:
         job_id = send.enqueue(session)

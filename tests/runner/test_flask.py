@@ -13,11 +13,10 @@ from sqlalchemy.pool import NullPool
 from factories.jobs import make_kind, value
 from jobrunner import Jobs, UncommittedJobWarning
 from jobrunner.testing import call, eager, run_due
-from orms import IS_SQLALCHEMY_1, url_of
+from orms import url_of
 from runnerkit import drain
 
 customer = ContextVar("customer", default="nobody")
-lends_connection = pytest.mark.skipif(IS_SQLALCHEMY_1, reason="ctx.connection() needs a session on psycopg 3")
 
 
 class Shop:
@@ -149,7 +148,6 @@ def test_forgotten_commit_loses_only_the_writes_of_the_session(bank, conn):
         assert points_after(bank, conn, grant) == 101
 
 
-@lends_connection
 def test_chunks_outlast_a_failed_attempt(bank, conn):
     def grant(job, ctx):
         with ctx.chunk() as chunk:
@@ -277,6 +275,19 @@ def test_enqueue_in_a_listener_keeps_the_rows_of_the_request(bank, conn, grant, 
     assert value(conn, "select array_agg(points order by id) from account") == [10, 2]
 
 
+def test_committed_step_outlasts_a_wait_in_the_transaction_of_a_request(bank, conn):
+    def grant(job, ctx):
+        ctx.step("grant", lambda: setattr(bank.load(), "points", 10))
+        bank.db.session.commit()
+        ctx.sleep("embargo", 0)
+
+    with bank.db.session.begin_nested(), eager():
+        bank.jobs.handler("grant")(grant).enqueue(conn)
+    bank.db.session.commit()
+    assert value(conn, "select array_agg(status::text) from mdm.aa_job") == ["done"]
+    assert value(conn, "select points from account") == 10
+
+
 def test_listener_sees_the_new_rows_of_each_commit_once(bank):
     @bank.jobs.handler
     def grant():
@@ -299,7 +310,6 @@ def test_listener_sees_the_new_rows_of_each_commit_once(bank):
     assert seen == [[3], [2]]
 
 
-@lends_connection
 @pytest.mark.parametrize("commits", [False, True])
 def test_session_does_not_disturb_the_writes_of_ctx(bank, conn, commits):
     def grant(ctx):
@@ -337,7 +347,6 @@ def test_step_whose_change_a_wait_would_lose_stops_the_job(bank, run_grant):
     assert "A replay runs 'grant' again" in run_grant(grant).last_error
 
 
-@lends_connection
 def test_steps_that_read_or_are_committed_run_once(bank, conn, run_grant):
     def add(points):
         bank.load().points += points

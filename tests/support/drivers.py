@@ -17,7 +17,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.pool import NullPool
 
-from orms import IS_SQLALCHEMY_1, SYNC_DRIVER, configure_django, url_of
+from orms import configure_django, url_of
 
 
 def parts(dsn: str) -> dict[str, Any]:
@@ -28,7 +28,7 @@ def socket(dsn: str) -> str:
     return f"{parts(dsn)['host']}/.s.PGSQL.{parts(dsn)['port']}"
 
 
-def url(dsn: str, driver: str = SYNC_DRIVER.__name__) -> sqlalchemy.engine.URL:
+def url(dsn: str, driver: str = "psycopg") -> sqlalchemy.engine.URL:
     return url_of(dsn, driver).set(username=parts(dsn)["user"])
 
 
@@ -128,8 +128,7 @@ async def by_async_session(dsn: str) -> AsyncIterator[Any]:
 
 @asynccontextmanager
 async def by_async_connection(dsn: str) -> AsyncIterator[Any]:
-    driver = "asyncpg" if IS_SQLALCHEMY_1 else "psycopg"
-    async with create_async_engine(url(dsn, driver), poolclass=NullPool).begin() as connection:
+    async with create_async_engine(url(dsn), poolclass=NullPool).begin() as connection:
         yield connection
 
 

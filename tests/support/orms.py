@@ -6,21 +6,16 @@ from typing import Any
 
 import django
 import psycopg
-import psycopg2
 from psycopg.conninfo import conninfo_to_dict
-from sqlalchemy import __version__, create_engine, text
+from sqlalchemy import create_engine, text
 from sqlalchemy.engine import URL, Engine
 from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool
 
 Opened = tuple[Any, Callable[[str], Any]]
 
-# It has no dialect for psycopg 3, so these helpers give it the drivers of its time.
-IS_SQLALCHEMY_1 = __version__.startswith("1.")
-SYNC_DRIVER = psycopg2 if IS_SQLALCHEMY_1 else psycopg
 
-
-def url_of(dsn: str, driver: str = SYNC_DRIVER.__name__) -> URL:
+def url_of(dsn: str, driver: str = "psycopg") -> URL:
     where = conninfo_to_dict(dsn)
     query = {"host": where["host"], "port": str(where["port"])}
     return URL.create(f"postgresql+{driver}", where["user"], database=where["dbname"], query=query)
@@ -28,8 +23,7 @@ def url_of(dsn: str, driver: str = SYNC_DRIVER.__name__) -> URL:
 
 def engine_of(dsn: str, **options: Any) -> Engine:
     """An engine that keeps no connection."""
-    url = f"postgresql+{SYNC_DRIVER.__name__}://"
-    return create_engine(url, creator=lambda: SYNC_DRIVER.connect(dsn), poolclass=NullPool, **options)
+    return create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(dsn), poolclass=NullPool, **options)
 
 
 @contextmanager

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial
-from importlib import import_module
 from typing import Any, Final, TypeVar
 
 import psycopg
@@ -24,10 +23,11 @@ from jobrunner.db.dsn_function import Dsn
 from jobrunner.db.reconnect import Backoff, OutageTracker, is_transient
 from jobrunner.db.session_tenant import acting_like
 from jobrunner.deploy.api import dsn_of
-from jobrunner.deploy.django_health import check_at_checkout
 from jobrunner.errors import UsageError
 from jobrunner.execution.coroutines import running_loop
+from jobrunner.integrations.django.health import check_at_checkout
 from jobrunner.platforms import wait_for_sockets
+lazy from jobrunner.django.config import dsn_function as django_dsn_function
 
 T = TypeVar("T")
 
@@ -50,7 +50,7 @@ class Connections:
     def dsn(self) -> Dsn:
         """Return where our own connections go. Raises UsageError if nothing says so."""
         if self._dsn is None and DefaultConnection.of_framework:
-            of_django: Dsn = import_module("jobrunner.django.config").dsn_function()
+            of_django: Dsn = django_dsn_function()
             return of_django
         try:
             return dsn_of(self._dsn)

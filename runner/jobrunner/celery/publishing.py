@@ -27,7 +27,8 @@ from jobrunner.celery.routing import Routing, attribute
 from jobrunner.client.server_error import server_error
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND, UsageError
 from jobrunner.execution.outcome import clean
-from jobrunner.kind import OBSERVERS, Kind, send_jobs, with_trace
+from jobrunner.frameworks import with_trace
+from jobrunner.kind import OBSERVERS, Kind, send_jobs
 from jobrunner.logs import event, fields_in_messages
 from jobrunner.payload.encoding import dump
 from jobrunner.settings import Options, columns

@@ -13,6 +13,7 @@ from typing import Any, LiteralString, cast
 import psycopg
 from psycopg import errors
 from psycopg.pq import TransactionStatus
+lazy from asgiref.sync import sync_to_async
 
 from jobrunner.client.default import is_django
 from jobrunner.client.testing_queries import END_JOB, NOTE_SESSION, READ_SETTING
@@ -105,8 +106,6 @@ def run_writes(transaction: Any, statements: Sequence[Statement], *, is_job: boo
     With `keep_transaction`, an error does not abort the transaction.
     """
     if is_django(transaction) and running_loop():  # Django refuses a query on the event loop
-        from asgiref.sync import sync_to_async
-
         return sync_to_async(run_writes)(transaction, statements, is_job=is_job, keep_transaction=keep_transaction)
     session = None if is_job else {"may_check": False}
     answer = _execute(transaction, statements, session=session, restores=is_job, raises=not keep_transaction)

@@ -1,21 +1,19 @@
-"""OpenTelemetry spans around handlers, if its API is installed (extra `otel`)."""
+"""OpenTelemetry spans around handlers, if the application uses it (extra `otel`)."""
 
 import json
+import os
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from importlib.util import find_spec
 from typing import Protocol
+
+lazy from opentelemetry import context, propagate, trace
 
 from jobrunner.execution.outcome import Outcome, Verdict
 from jobrunner.job import ClaimedRow
 from jobrunner.logs import annotated, without_secrets
-
-try:
-    from opentelemetry import context, propagate, trace
-except ImportError:
-    INSTALLED = False
-else:
-    INSTALLED = True
 
 
 class Claim(Protocol):
@@ -26,7 +24,9 @@ class Claim(Protocol):
 
 def tracing() -> bool:
     """Return whether spans are collected. The check is slow, so a runner makes it once."""
-    return INSTALLED and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
+    is_chosen = "OTEL_PYTHON_TRACER_PROVIDER" in os.environ and find_spec("opentelemetry") is not None
+    is_used = is_chosen or "opentelemetry.trace" in sys.modules
+    return is_used and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from jobrunner.client.testing_queries import LEFT_BEHIND
 from jobrunner.client.transaction import query
+from jobrunner.integrations.attach import attach
 from jobrunner.job import Context, Handler, Job
 from jobrunner.kind import OBSERVERS, Kind
 from jobrunner.middleware import original_error
@@ -205,6 +206,7 @@ def eager(
         with eager():
             client.post("/orders", json={"item": "tea"})
     """
+    attach()
     observer = _Eager(handlers or {}, raise_errors=raise_errors, delayed=delayed)
     OBSERVERS.append(observer)
     try:

@@ -18,7 +18,6 @@ ASYNCPG_CLOSED_CHECKS: Final = (
 # SQLAlchemy raises from these functions when a session is used after a failed flush. Each value names the function's
 # local variable that holds the transaction, which remembers why the flush failed.
 SQLALCHEMY_FLUSH_CHECKS: Final = {
-    "sqlalchemy.orm.session._assert_active": "self",  # 1.4
     "sqlalchemy.orm.session._raise_for_prerequisite_state": "self",
     "sqlalchemy.engine.util._trans_ctx_check": "trans_context",
 }

@@ -9,7 +9,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from factories.jobs import enqueue, job, status
-from jobrunner.deploy.django_health import FRESH_SECONDS
+from jobrunner.integrations.django.health import FRESH_SECONDS
 from rotation import GROUP, SECRET, ending
 from runnerkit import Command, eventually
 

@@ -3,7 +3,6 @@
 import asyncio
 import threading
 from collections import Counter
-from importlib import import_module
 
 import psycopg
 import pytest
@@ -30,10 +29,7 @@ def serve(login, handlers, **options):
 
 @pytest.fixture
 def engine(login):
-    driver = import_module("psycopg2") if sqlalchemy.__version__.startswith("1.") else psycopg
-    made = sqlalchemy.create_engine(
-        f"postgresql+{driver.__name__}://", creator=lambda: driver.connect(login.current_dsn())
-    )
+    made = sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(login.current_dsn()))
     yield made
     made.dispose()
 

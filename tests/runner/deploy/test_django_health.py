@@ -38,7 +38,7 @@ from time import sleep
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 
-from jobrunner.deploy import django_health
+from jobrunner.integrations.django import health as django_health
 
 if os.environ["CLIENT"] == "psycopg2":  # Django takes it only if psycopg is missing
     hidden, sys.modules["psycopg"] = sys.modules["psycopg"], None

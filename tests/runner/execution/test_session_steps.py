@@ -8,16 +8,17 @@ from contextlib import suppress
 from functools import partial
 
 import pytest
-from sqlalchemy import Column, Integer, Text, create_engine, func, select, text
+from sqlalchemy import Column, Integer, Text, create_engine, event, func, insert, select, text
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, declarative_base, scoped_session, sessionmaker
 from sqlalchemy.pool import NullPool
 
 from factories.jobs import call, enqueue, job, make_kind, value
-from jobrunner.execution.workflows import sessions
+from jobrunner.integrations.sqlalchemy import connections, steps
+from jobrunner.testing import run_due
 from jobrunner.worker.run.context import JobContext
-from orms import IS_SQLALCHEMY_1, engine_of, url_of
+from orms import engine_of, url_of
 from runnerkit import drain
 
 KIND = "ship"
@@ -90,6 +91,11 @@ WRITES = {
     "flush": add_and_flush,
     "savepoint": add_in_savepoint,
     "before a savepoint": book_and_add_duplicate,
+    "bulk insert": lambda session: session.bulk_insert_mappings(Invoice, [{"total": 2}]),
+    "bulk update": lambda session: session.bulk_update_mappings(Invoice, [{"id": 1, "total": 2}]),
+    "bulk save": lambda session: session.bulk_save_objects([Invoice(total=2)]),
+    "bulk after a flush": lambda session: (session.flush(), session.bulk_insert_mappings(Invoice, [{"total": 2}])),
+    "many": lambda session: session.execute(insert(Invoice), [{"total": 2}, {"total": 3}]),
     "change": lambda session: setattr(session.get(Invoice, 1), "total", 2),
     "delete": lambda session: session.delete(session.get(Invoice, 1)),
     "connection": lambda session: session.connection().exec_driver_sql("insert into invoice (total) values (2)"),
@@ -200,6 +206,43 @@ def set_isolation(ctx, engine):
         step(ctx, session, lambda each: (each.execute(text("set transaction isolation level serializable")), add(each)))
 
 
+def book(connection):
+    connection.execute(text("select book()"))
+
+
+def begin_and_commit(ctx, engine):
+    with engine.begin() as connection:
+        step(ctx, connection, book)
+
+
+def commit_as_you_go(ctx, engine):
+    with engine.connect() as connection:
+        step(ctx, connection, book)
+        connection.begin_nested().rollback()
+        connection.commit()
+
+
+def commit_connection_in_step(ctx, engine):
+    with engine.connect() as connection:
+        step(ctx, connection, lambda each: (book(each), each.commit(), each.execute(text("select 1"))))
+
+
+def autocommit_connection(ctx, engine):
+    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        step(ctx, connection, book)
+
+
+def release_savepoint_of_connection(ctx, engine):
+    with engine.begin() as connection, connection.begin_nested(), connection.begin_nested():
+        step(ctx, connection, book)
+
+
+def commit_session_and_connection(ctx, engine):
+    with engine.begin() as connection, Session(connection) as session:
+        step(ctx, session, add)
+        session.commit()
+
+
 @pytest.mark.parametrize(
     "work",
     [
@@ -211,6 +254,12 @@ def set_isolation(ctx, engine):
         autocommit,
         autocommit_later,
         set_isolation,
+        begin_and_commit,
+        commit_as_you_go,
+        commit_connection_in_step,
+        autocommit_connection,
+        release_savepoint_of_connection,
+        commit_session_and_connection,
     ],
 )
 def test_committed_step_runs_once_through_a_wait(run, conn, engine, work):
@@ -250,7 +299,6 @@ def test_job_finishes_in_the_session_of_its_steps(conn, dsn, engine, job_id):
     assert totals(conn) == [1, 2]
 
 
-@pytest.mark.skipif(IS_SQLALCHEMY_1, reason="it cannot ask the driver")
 def test_autocommit_of_another_driver_stops_nothing(run):
     def handler(job, ctx):
         other = create_engine("sqlite://", connect_args={"isolation_level": None})
@@ -317,6 +365,56 @@ def use_another_database(ctx, engine):
     other.dispose()
 
 
+def close_connection(ctx, engine):
+    with engine.connect() as connection:
+        step(ctx, connection, book)
+
+
+def write_before_a_failed_savepoint(ctx, engine):
+    with engine.connect() as connection:
+        step(ctx, connection, lambda each: (book(each), fail_in_savepoint(each)))
+
+
+def roll_back_and_commit_connection(ctx, engine):
+    with engine.connect() as connection:
+        step(ctx, connection, book)
+        connection.rollback()
+        connection.begin().commit()
+
+
+def roll_back_savepoint_of_connection(ctx, engine):
+    with engine.begin() as connection:
+        savepoint = connection.begin_nested()
+        with connection.begin_nested():
+            step(ctx, connection, book)
+        savepoint.rollback()
+
+
+def commit_only_the_joined_session(ctx, engine):
+    with engine.connect() as connection:
+        connection.begin()
+        with Session(connection) as session:
+            step(ctx, session, add)
+            session.commit()
+
+
+def commit_only_the_steps_session(ctx, engine):
+    def book_in_session(connection):
+        with Session(connection) as session, session.begin():
+            add(session)
+
+    with engine.connect() as connection:
+        connection.begin()
+        step(ctx, connection, book_in_session)
+
+
+def fail_the_commit(ctx, engine):
+    with suppress(IntegrityError), engine.begin() as connection:
+        step(ctx, connection, book)
+        connection.execute(text("create temp table late (n int unique initially deferred)"))
+        connection.execute(text("insert into late values (1), (1)"))
+
+
 @pytest.mark.parametrize(
     "work",
     [
@@ -327,6 +425,13 @@ def use_another_database(ctx, engine):
         swallow_an_error,
         keep_no_counts,
         use_another_database,
+        close_connection,
+        write_before_a_failed_savepoint,
+        roll_back_and_commit_connection,
+        roll_back_savepoint_of_connection,
+        commit_only_the_joined_session,
+        commit_only_the_steps_session,
+        fail_the_commit,
     ],
 )
 def test_wait_stops_after_rows_were_lost(run, conn, engine, work):
@@ -356,14 +461,21 @@ def test_login_that_may_not_list_locks_keeps_its_transaction(run, conn, engine):
     assert totals(conn) == [1, 2]
 
 
+def replace_count(monkeypatch, function):
+    for module in (connections, steps):
+        monkeypatch.setattr(module, "count_writes", function)
+
+
 def test_step_with_its_own_transaction_asks_the_server_nothing(run, engine, monkeypatch):
     asked = []
-    monkeypatch.setattr(sessions, "_count_writes", asked.append)
+    replace_count(monkeypatch, asked.append)
 
     def book():
         with Session(engine) as session, session.begin():
             session.get(Invoice, 1)
             add(session)
+        with engine.begin() as connection:
+            connection.execute(insert(Invoice).values(total=3))
 
     assert run(lambda job, ctx: ctx.step("invoice", book)).status == "done"
     assert asked == []
@@ -390,7 +502,7 @@ def test_unclosed_sessions_are_not_kept_alive(run, dsn, in_step):
     assert (status.status, status.result) == ("done", 0)
 
 
-@pytest.fixture(params=["asyncpg"] if IS_SQLALCHEMY_1 else ["asyncpg", "psycopg"])
+@pytest.fixture(params=["asyncpg", "psycopg"])
 def async_engine(request, dsn):
     return create_async_engine(url_of(dsn, request.param), poolclass=NullPool)
 
@@ -452,11 +564,9 @@ def test_step_is_not_blamed_for_the_session_of_another_task(run, async_engine):
 
 
 def test_plain_session_in_a_thread_of_an_async_handler_is_asked_in_a_thread(run, engine, monkeypatch):
-    count_writes = sessions._count_writes
+    count_writes = connections.count_writes
     threads = []
-    monkeypatch.setattr(
-        sessions, "_count_writes", lambda each: threads.append(threading.get_ident()) or count_writes(each)
-    )
+    replace_count(monkeypatch, lambda each: threads.append(threading.get_ident()) or count_writes(each))
 
     async def handler(job, ctx):
         with Session(engine) as session:
@@ -467,3 +577,77 @@ def test_plain_session_in_a_thread_of_an_async_handler_is_asked_in_a_thread(run,
 
     assert run(handler).last_error.startswith(STOPPED)
     assert len(threads) == 2
+
+
+def test_retry_stops_at_a_step_that_a_connection_has_lost(run, conn, engine, job_id):
+    failures = [ConnectionError()]
+
+    def handler(job, ctx):
+        with engine.begin() as connection:
+            step(ctx, connection, book)
+            if failures:
+                raise failures.pop()
+
+    assert run(handler).status == "pending"
+    call(conn, "run_job_now", job_id=job_id)
+    assert run(handler).last_error.startswith(STOPPED)
+    call(conn, "replay_job", job_id=job_id)
+    assert run(handler).status == "done"
+    assert totals(conn) == [1, 2]
+
+
+@pytest.mark.parametrize("before", ["new", "written"])
+def test_step_that_only_reads_on_a_connection_stops_nothing(run, engine, before):
+    def handler(job, ctx):
+        for name in ("with", "comment", "lock", "temporary", "failed savepoint"):
+            with engine.connect() as connection:
+                BEFORE[before](connection)
+                step(ctx, connection, HARMLESS[name], name)
+        ctx.sleep("embargo", 0)
+
+    assert run(handler).status == "done"
+
+
+def test_statements_of_the_applications_listeners_are_not_those_of_a_reading_step(run, engine):
+    sessions = sessionmaker(engine)
+    event.listen(sessions, "after_begin", lambda _, __, each: each.execute(text("select 1")), insert=True)
+    event.listen(sessions, "before_flush", lambda session, *_: book(session.connection()))
+
+    def handler(job, ctx):
+        with sessions() as session:
+            BEFORE["pending"](session)
+            step(ctx, session, HARMLESS["autoflush"])
+        ctx.sleep("embargo", 0)
+
+    assert run(handler).status == "done"
+
+
+def commit_in_joined_session(ctx, connection):
+    with Session(connection, join_transaction_mode="create_savepoint") as session, session.begin():
+        step(ctx, session, add)
+
+
+@pytest.mark.parametrize("work", [partial(step, function=book), commit_in_joined_session], ids=["plain", "session"])
+def test_transaction_of_a_test_counts_as_committed(conn, engine, job_id, work):
+    def handler(job, ctx):
+        work(ctx, connection)
+        ctx.sleep("embargo", 0)
+
+    with engine.begin() as connection:
+        run_due(connection, {KIND: handler})
+    assert job(conn, job_id)["status"] == "done"
+    assert totals(conn) == [1, 2]
+
+
+def test_async_wait_stops_after_exactly_the_step_that_a_connection_has_lost(run, conn, async_engine):
+    async def handler(job, ctx):
+        async with async_engine.begin() as connection:
+            await ctx.step("committed", partial(connection.run_sync, apply, BEFORE["written"]))
+        async with async_engine.connect() as connection:
+            await ctx.step("invoice", partial(connection.run_sync, book))
+            await ctx.step("read", partial(connection.run_sync, apply, HARMLESS["with"]))
+        await ctx.sleep("embargo", 0)
+
+    assert run(handler).last_error.startswith(STOPPED)
+    kept = value(conn, "select array_agg(name) from mdm.aa_job_step where mdm._is_handler_step(name)")
+    assert set(kept) == {"committed", "read"}

@@ -12,8 +12,8 @@ from jobrunner.cli.discovery import prepare_imports
 from jobrunner.cli.dsn_from import find_dsn
 from jobrunner.db.dsn import FunctionName
 from jobrunner.db.dsn_function import Dsn, DsnFunction
-from jobrunner.deploy import django_setup
-from jobrunner.worker.green_threads import require_real_threads
+from jobrunner.integrations.django import setup as django_setup
+from jobrunner.integrations.green_threads import require_real_threads
 
 ADDRESS_KEYS: Final = ("service", "host", "port", "dbname")
 

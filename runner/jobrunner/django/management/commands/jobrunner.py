@@ -18,8 +18,8 @@ from jobrunner.cli.run.supervise import CHILD_OPTION, run_child
 from jobrunner.db.connect_failures import DsnError
 from jobrunner.db.dsn import FUNCTION_VARIABLE, connect_error
 from jobrunner.db.dsn_function import DsnFunction
-from jobrunner.deploy.django_setup import APP
 from jobrunner.django.config import dsn_function, manage_py
+from jobrunner.integrations.django.setup import APP
 from jobrunner.launcher import launched_by, python
 
 HELP_OPTIONS: Final = ("-h", "--help")

@@ -47,7 +47,7 @@ def _is_usable(connection: Any) -> bool:
 
 def check_at_checkout(connection: Any) -> None:
     """Make the pool of a Django connection test what it hands out in the same way."""
-    pool = getattr(connection, "pool", None) if connection.vendor == "postgresql" else None
+    pool = connection.pool if connection.vendor == "postgresql" else None
     check = getattr(pool, "_check", None)  # psycopg_pool has no public way to change its argument `check`
     if pool is None or getattr(check, "func", None) is _check_pooled:
         return

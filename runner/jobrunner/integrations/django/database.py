@@ -3,11 +3,12 @@
 import logging
 import os
 from contextlib import closing
-from importlib import import_module
 from typing import Final
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
+lazy from django import db
+lazy from django.core.exceptions import ImproperlyConfigured
 
 from jobrunner.client.default import DefaultConnection
 from jobrunner.db.connect import Target, detect
@@ -84,9 +85,9 @@ def _find_difference(target: Target) -> tuple[str, str] | None:
 def _django_dsns() -> list[str]:
     app_connection = DefaultConnection.of_framework
     try:
-        connections = [app_connection()] if app_connection else import_module("django.db").connections.all()
+        connections = [app_connection()] if app_connection else db.connections.all()
         return [libpq_dsn(each.get_connection_params()) for each in connections if each.vendor == "postgresql"]
-    except import_module("django.core.exceptions").ImproperlyConfigured:
+    except ImproperlyConfigured:
         return []
 
 

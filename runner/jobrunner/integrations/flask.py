@@ -1,29 +1,53 @@
-"""Gives a handler a Flask-SQLAlchemy session of its own, on the connections of the test's session."""
+"""Flask in tests: gives a handler a Flask-SQLAlchemy session of its own, on the connections of the test's session."""
 
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from traceback import walk_stack
-from typing import Any, Final
+from typing import Any, Final, Protocol
 from unittest.mock import patch
 
+lazy import flask
+lazy from flask.ctx import AppContext
+lazy from sqlalchemy import event
+lazy from sqlalchemy.orm import scoped_session
+
 from jobrunner.client.transaction import driver_connection
-from jobrunner.client.uncommitted import expect_no_commit
-from jobrunner.execution.outcome import Verdict
-from jobrunner.testing.claimed import ClaimedCall
-from jobrunner.testing.variables import in_eager_job
+from jobrunner.execution.outcome import Outcome, Verdict
+from jobrunner.integrations.sqlalchemy.steps import note_as_of_test
+from jobrunner.integrations.sqlalchemy.uncommitted import expect_no_commit
+from jobrunner.integrations.sqlalchemy.version import require_supported
 
 SESSION_MODULE: Final = "sqlalchemy.orm.session"
 
 
+class Call(Protocol):
+    """One call of a handler in a test."""
+
+    outcome: Outcome
+
+    @property
+    def caller(self) -> Any: ...
+
+    def has_lent_connection(self) -> bool: ...
+
+
+def is_app_context(value: object) -> bool:
+    """Flask's context variable is private, so go by its value. `isinstance` would evaluate others' lazy objects."""
+    return "flask.ctx" in sys.modules and issubclass(type(value), AppContext)
+
+
 @contextmanager
-def flask_sessions(call: ClaimedCall, transaction: Any) -> Iterator[Callable[[], AbstractContextManager[None]]]:
+def flask_sessions(
+    call: Call, transaction: Any, *, is_eager: bool
+) -> Iterator[Callable[[], AbstractContextManager[None]]]:
     """Surround a call and the end of its jobs. Yields a function whose context manager surrounds the handler."""
     scoped = _scoped_session()
     if scoped is None:
         yield nullcontext
         return
-    sessions = _Sessions(scoped, call, transaction)
+    require_supported()
+    sessions = _Sessions(scoped, call, transaction, is_eager=is_eager)
     call.caller.provide_transaction = sessions.transaction_for_ctx
     try:
         yield sessions.for_handler
@@ -36,10 +60,10 @@ def flask_sessions(call: ClaimedCall, transaction: Any) -> Iterator[Callable[[],
 
 def _scoped_session() -> Any:
     """Return `db.session` of the current application, or None."""
-    if "flask_sqlalchemy" not in sys.modules or not sys.modules["flask"].has_app_context():
+    if "flask_sqlalchemy" not in sys.modules or not flask.has_app_context():
         return None
-    scoped = getattr(sys.modules["flask"].current_app.extensions.get("sqlalchemy"), "session", None)
-    return scoped if isinstance(scoped, sys.modules["sqlalchemy.orm"].scoped_session) else None
+    scoped = getattr(flask.current_app.extensions.get("sqlalchemy"), "session", None)
+    return scoped if isinstance(scoped, scoped_session) else None
 
 
 def _is_serving_request() -> bool:
@@ -62,14 +86,15 @@ class _Sessions:
     The application context stays the test's: the end of a second one would tear down what the test keeps in `g`.
     """
 
-    def __init__(self, scoped: Any, call: ClaimedCall, transaction: Any) -> None:
+    def __init__(self, scoped: Any, call: Call, transaction: Any, *, is_eager: bool) -> None:
+        self._is_eager = is_eager
         self._scoped = scoped
         self._call = call
         self._test = scoped()
         self._transaction = self._test if transaction is scoped else transaction
         self._shares = self._test.in_transaction() and self._test.is_active
         self._may_commit = self._shares and not self._commits_by_itself()
-        self._outer_savepoints: dict[Any, Any] = {}  # by shared connection
+        self._shared: set[Any] = set()  # connections
         self._patches = ExitStack()
         self._has_used_database = False
         self._has_committed = False
@@ -84,7 +109,7 @@ class _Sessions:
             finally:
                 if self._call.outcome.verdict is not Verdict.DONE:
                     expect_no_commit(own)
-                for connection in self._outer_savepoints:
+                for connection in self._shared:
                     self._skip_beside_ctx(connection, "_rollback_to_savepoint_impl")
                 self._scoped.remove()
 
@@ -113,7 +138,7 @@ class _Sessions:
             return self._share(bind) if is_for_session else bind
 
         own.get_bind = get_shared_bind
-        sys.modules["sqlalchemy"].event.listen(own, "after_commit", self._pass_on_commit)
+        event.listen(own, "after_commit", self._pass_on_commit)
         return own
 
     def _commits_by_itself(self) -> bool:
@@ -122,7 +147,7 @@ class _Sessions:
         if _is_in_listener(test) or test.in_nested_transaction() or test._trans_context_manager is not None:
             return True
         if self._transaction is test:
-            return in_eager_job.get() and _is_serving_request()
+            return self._is_eager and _is_serving_request()
         held = [driver_connection(connection) for connection, *_ in test.get_transaction()._connections.values()]
         return driver_connection(self._transaction) in held  # a commit would return it to the pool
 
@@ -134,12 +159,10 @@ class _Sessions:
         connection = self._test.connection(bind_arguments={"bind": bind})
         if getattr(driver_connection(connection), "autocommit", False) is True:
             return bind
-        savepoint = connection.get_nested_transaction()
-        if connection not in self._outer_savepoints:
-            self._outer_savepoints[connection] = savepoint
+        if connection not in self._shared:
+            self._shared.add(connection)
+            note_as_of_test(connection)
             self._skip_beside_ctx(connection, "_release_savepoint_impl")
-        if not hasattr(self._test, "join_transaction_mode") and savepoint is self._outer_savepoints[connection]:
-            connection.begin_nested()  # SQLAlchemy 1.4 takes over a savepoint, but sets none
         return connection
 
     def _flush_at_first_use(self) -> None:

@@ -3,7 +3,10 @@
 import sys
 from typing import Any, Final, NamedTuple
 
+lazy from sqlalchemy.orm import Session
+
 from jobrunner.errors import UncommittedJobWarning
+from jobrunner.integrations.sqlalchemy.listeners import listen_to_instance
 from jobrunner.util.call_site import CallSite
 
 INFO_KEY: Final = "jobrunner.uncommitted"
@@ -24,10 +27,9 @@ class _Watcher:
 
     def __init__(self, session: Any) -> None:
         self.enqueues: dict[Any, set[_Enqueue]] = {}  # by the transaction or savepoint that holds their jobs
-        listen = sys.modules["sqlalchemy"].event.listen
-        listen(session, "after_commit", self._committed)
-        listen(session, "after_rollback", self._rolled_back)  # close() does not send this event
-        listen(session, "after_transaction_end", self._ended)
+        listen_to_instance(session, "after_commit", self._committed)
+        listen_to_instance(session, "after_rollback", self._rolled_back)  # close() does not send this event
+        listen_to_instance(session, "after_transaction_end", self._ended)
 
     def _committed(self, session: Any) -> None:
         transaction = innermost(session)
@@ -45,7 +47,7 @@ class _Watcher:
         if transaction.parent is not None:
             return
         # A session that has joined its connection's transaction leaves that open, with the jobs in it.
-        has_savepoint = getattr(session, "join_transaction_mode", None) == "create_savepoint"  # since SQLAlchemy 2.0
+        has_savepoint = session.join_transaction_mode == "create_savepoint"
         enqueues = set().union(*self.enqueues.values())
         lost = {(each.site, each.what) for each in enqueues if has_savepoint or not each.root.is_active}
         self.enqueues.clear()
@@ -80,7 +82,7 @@ def _session_of(transaction: Any) -> Any:
     if hasattr(transaction, "session_factory"):
         transaction = transaction()
     session = getattr(transaction, "sync_session", transaction)
-    return session if isinstance(session, sys.modules["sqlalchemy.orm"].Session) else None
+    return session if isinstance(session, Session) else None
 
 
 def innermost(session: Any) -> Any:

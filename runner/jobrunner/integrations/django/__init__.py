@@ -1,0 +1,1 @@
+"""Django in a process that runs jobs. None of it needs the app `jobrunner.django`."""
