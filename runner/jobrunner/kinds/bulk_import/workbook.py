@@ -11,6 +11,7 @@ from typing import IO, Final
 from jobrunner.kinds.bulk_import.columns import ColumnMatcher, fold, listed
 from jobrunner.kinds.bulk_import.formulas import Formulas
 from jobrunner.kinds.bulk_import.header import find_header
+from jobrunner.kinds.bulk_import.marked_digits import checked_columns, rejected, with_objections
 from jobrunner.kinds.bulk_import.merged import MergedRange, merge_notes, share_merged
 from jobrunner.kinds.bulk_import.options import MAX_FILE_BYTES, ImportFileError, ReadOptions
 from jobrunner.kinds.bulk_import.table import HEADER_SEARCH_ROWS, Row, Table, numbered
@@ -30,6 +31,7 @@ def open_workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions)
     and never while the caller reads the rows.
     """
     merged: list[MergedRange] = []
+    marked: dict[int, list[int]] = {}
     with TemporaryFile() as spool:
         with _readable(), zipfile.ZipFile(file) as archive:
             _check_archive(archive)
@@ -37,16 +39,20 @@ def open_workbook(file: IO[bytes], matcher: ColumnMatcher, options: ReadOptions)
             title, start = _choose_sheet(book, matcher, options.sheet)
             header_line, cells, notes = find_header(start, matcher)
             formulas = Formulas(doubts_zeros=book.may_be_uncalculated and not options.trust_formulas)
-            body = (row for row in book.rows(book.sheets[title], merged, formulas) if row[0] > header_line and row[1])
+            lines = book.rows(book.sheets[title], merged, formulas, marked)
+            body = (row for row in lines if row[0] > header_line and row[1])
             while batch := list(islice(body, SPOOLED_ROWS)):
                 pickle.dump(batch, spool)
         header = [str(cell) for cell in cells]
         below_header = sorted(one for one in merged if one.first_line > header_line)
         keys = matcher.key_positions(numbered(header))
+        checked = checked_columns(numbered(header), matcher, options.unformatted) if marked else {}
 
         def rows() -> Iterator[Row]:
             settled = ((line, formulas.settle(row)) for line, row in _unspool(spool))
-            return share_merged(settled, below_header, header, keys)
+            if not checked:
+                return share_merged(settled, below_header, header, keys)
+            return rejected(share_merged(with_objections(settled, marked, checked), below_header, header, keys))
 
         notes += merge_notes(below_header, header, keys) + formulas.notes()
         description = f"xlsx, sheet {title!r}, header in line {header_line}"
@@ -100,7 +106,7 @@ def _choose_sheet(book: Workbook, matcher: ColumnMatcher, name: str | None) -> t
 
 
 def _header_candidates(book: Workbook, sheet: Sheet, header_line: int | None) -> list[Row]:
-    rows = book.rows(sheet, [], Formulas(doubts_zeros=False))
+    rows = book.rows(sheet, [], Formulas(doubts_zeros=False), {})
     start = takewhile(lambda row: row[0] <= (header_line or HEADER_SEARCH_ROWS), rows)
     return [row for row in start if header_line in (None, row[0])]
 

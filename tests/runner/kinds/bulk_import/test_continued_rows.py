@@ -46,6 +46,21 @@ def test_all_rows_of_a_continued_article_are_rejected(conn, tenant, further):
     assert uploads.entities(conn, tenant)["a"] == OLD
 
 
+@pytest.mark.parametrize("picture", ["a1.jpg", ""])
+def test_further_row_that_repeats_a_value_is_rejected(conn, tenant, city, picture):
+    uploads.add_attribute(conn, city, "picture")
+    content = f"code,name,price,category,picture\na,Saw,11,tools,{picture}\na,,,tools,a2.jpg\n"
+    assert imported(conn, content.encode()) == [f"lines 2 and 3 {ERASES}"] * 2
+    assert uploads.entities(conn, tenant)["a"] == OLD
+
+
+def test_change_log_with_timestamps_may_clear_two_values(conn, tenant, city):
+    uploads.add_attribute(conn, city, "at", "datetime")
+    content = b"code,name,price,category,at\na,Saw,8,sale,2026-01-31 08:00\na,Saw,,,2026-01-31 09:00\n"
+    assert imported(conn, content)[-1] is None
+    assert uploads.entities(conn, tenant)["a"]["price"] is None
+
+
 def test_further_row_does_not_count_in_place_of_an_invalid_one(conn, tenant):
     errors = imported(conn, file("a,Saw,much,tools", "a,,,garden"))
     assert errors == ['price must be a number, got "much"', f"lines 2 and 3 {ERASES}"]

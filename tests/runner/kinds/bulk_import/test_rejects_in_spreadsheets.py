@@ -63,7 +63,9 @@ def test_only_cells_that_a_spreadsheet_would_change_get_an_apostrophe(conn, tmp_
 )
 def test_corrected_key_may_keep_its_apostrophe(conn, tmp_path, typed, key):
     imported(conn, b"code,name\n4711,Other\n007,Other\n004711,\n")
-    assert imported(conn, corrected_rejects(conn, tmp_path, b"'004711,", f"{typed},New".encode())) == [None]
+    rejects = corrected_rejects(conn, tmp_path, b"'004711,", f"{typed},New".encode())
+    # Unlike its source, the rejects file does not have 4711 beside 004711.
+    assert imported(conn, rejects, exact_keys=key == "004711") == [None]
     assert stored(conn, "name") == {"4711": '"Other"', "007": '"Other"', key: '"New"'}
 
 

@@ -59,6 +59,11 @@ def test_subheadings_are_rejected(conn, content, keys):
     assert stored(conn, "code").keys() == keys
 
 
+def test_footnotes_are_rejected_although_they_head_nothing(conn):
+    errors = imported(conn, b"code,name\n1,A\n2,B\n3,C\nNotes,\nPrices exclude VAT,\n")
+    assert list(map(bool, errors)) == [False, False, False, True, True]
+
+
 def test_dry_run_names_the_subheadings(conn):
     preview = preview_file(conn, io.BytesIO(REPORT), tenant="Acme", entity_type="city", key="code")
     assert [error["line"] for error in preview.errors] == [2, 5]
@@ -70,6 +75,8 @@ def test_dry_run_names_the_subheadings(conn):
     [
         pytest.param(b"code,name\nRome,A\nNew York,\nOslo,B\nBern,C\n", {}, id="one city"),
         pytest.param(b"code,name\n1,A\n2,B\n3,C\nFREIGHT,\n4,\n", {}, id="one word among numbers"),
+        pytest.param(b"code,name\n1,A\n2,B\n3,C\nFREIGHT,\nMISC,\n", {}, id="words at the end"),
+        pytest.param(b"code,name\nFREIGHT,\nMISC,\n1,A\n2,B\n3,C\n", {}, id="words at the start"),
         pytest.param(b"code,name\na,A\nb,B\nc,C\nd,\ne,\n", {}, id="keys like the others"),
         pytest.param(b"code,name\na,A\nb,B\nc,C\nd d,\ne e,\nf f,\n", {}, id="not outnumbered"),
         pytest.param(REPORT + b"".join(b"k%d,K\n" % n for n in range(200)) + b"d d,D\n", {}, id="a late space"),

@@ -1,0 +1,99 @@
+"""A footnote mark or an old value that is struck out does not become part of a number or key."""
+
+import io
+
+import pytest
+from openpyxl import Workbook
+from openpyxl.cell.rich_text import CellRichText, TextBlock
+from openpyxl.cell.text import InlineFont
+from openpyxl.styles import Font
+
+from factories.cities import corrected_rejects, imported, register_cities, stored
+
+RAISED = InlineFont(vertAlign="superscript")
+STRUCK = InlineFont(strike=True)
+BOLD = InlineFont(b=True)
+HEADER = ["code", "name", "area_km2"]
+
+
+@pytest.fixture(autouse=True)
+def cities(conn):
+    register_cities(conn)
+
+
+def rich(*parts):
+    return CellRichText(*(part if isinstance(part, str) else TextBlock(*part) for part in parts))
+
+
+def book(*rows, struck=(), merged=None, header=HEADER):
+    workbook = Workbook()
+    sheet = workbook.active
+    for row in [header, *rows]:
+        sheet.append(row)
+    for cell in struck:
+        sheet[cell].font = Font(strike=True)
+    if merged:
+        sheet.merge_cells(merged)
+    out = io.BytesIO()
+    workbook.save(out)
+    return out.getvalue()
+
+
+def marked(column, text):
+    return (
+        f"column '{column}': '{text}' has superscript or struck-out digits: "
+        "enter only the value, in a plain font, or remove the row"
+    )
+
+
+def test_numbers_and_keys_with_marked_digits_are_rejected(conn):
+    content = book(
+        ["a", "A", rich("120", (RAISED, "2"))],
+        ["b", "B", rich((STRUCK, "120"), "99")],
+        ["c", "C", rich("120", (BOLD, "99"))],  # Excel gives the font of the first part to the cell
+        ["d", "D", 120],
+        [rich("4711", (RAISED, "1")), "E", 1],
+        [rich("item", (RAISED, "2")), "F", 1],
+        struck=["C4", "C5"],
+    )
+    numbers = [marked("area_km2", text) for text in ("1202", "12099", "12099", "120")]
+    assert imported(conn, content) == [*numbers, marked("code", "47111"), marked("code", "item2")]
+    assert stored(conn, "code") == {}
+
+
+def test_other_formatting_is_ignored(conn):
+    content = book(
+        ["a", rich("1 m", (RAISED, "2")), rich("1", (BOLD, "20"))],
+        [rich("m", (RAISED, "2")), rich((STRUCK, "1"), "2"), rich((InlineFont(strike=False), "7"), "0")],
+        [rich("CO", (InlineFont(vertAlign="subscript"), "2")), "Gas 1", None],
+        [rich("1", (RAISED, "st")), "First", 1],
+        struck=["B4", "C4"],
+    )
+    assert imported(conn, content) == [None] * 4
+    assert stored(conn, "area_km2") == {"a": "120", "m2": "70", "CO2": "null", "1st": "1"}
+
+
+def test_repeated_header_may_have_a_superscript(conn):
+    header = ["code", "name", rich("area_k", "m", (RAISED, "2 "))]
+    assert imported(conn, book(["a", "A", 1], header, ["b", "B", 2], header=header)) == [None, None]
+
+
+def test_merged_cell_rejects_each_of_its_rows(conn):
+    content = book(["a", "A", rich("120", (RAISED, "2"))], ["b", "B"], merged="C2:C3")
+    assert imported(conn, content) == [marked("area_km2", "1202")] * 2
+
+
+@pytest.mark.parametrize(("option", "area"), [("unformatted", "120"), ("ignore", None)])
+def test_column_that_is_struck_out_by_design_can_pass(conn, option, area):
+    assert imported(conn, book(["a", "A", 120], struck=["C2"]), **{option: ["area_km2"]}) == [None]
+    assert stored(conn, "area_km2") == {"a": area}
+
+
+def test_rejects_pass_only_when_corrected(conn, tmp_path):
+    imported(conn, book(["a", "A", rich("120", (RAISED, "2"))], [rich("7", (RAISED, "1")), "B", 1]))
+    rejects = corrected_rejects(conn, tmp_path, b"", b"")
+    assert all(imported(conn, rejects))
+    for wrong, right in ((b"1202", b"120"), (b"71", b"7")):
+        rejects = rejects.replace(b'''"{""error"": ""'%s' has superscript or struck-out digits""}"''' % wrong, right)
+    assert imported(conn, rejects) == [None, None]
+    assert stored(conn, "area_km2") == {"a": "120", "7": "1"}
