@@ -53,6 +53,38 @@ begin
 end
 $$;
 
+-- Returns the reactions that a job has had so far, by kind, and what has become of them.
+-- A reaction that ended before it ever started has undone nothing, and is left out. One that was deleted may have run.
+create or replace function mdm._past_reactions(p_job_id bigint)
+returns table (job_kind text, reaction_ids bigint[], fact text)
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select coalesce(r.job_kind, (
+        select k.on_death from mdm.aa_job j join mdm.aa_job_kind k on k.job_kind = j.job_kind where j.id = p_job_id)),
+      array_agg(e.id order by e.id),
+      case
+        when bool_or(r.status = 'done') then 'has already run'
+        when bool_or(r.completed_at is not null) then 'has already run in part'
+        when bool_or(r.status is not null) then 'is already under way'
+        else 'has already been enqueued, and that job has since been deleted'
+      end
+    from (
+      select (s.value ->> 'detail')::bigint
+      from mdm.aa_job_step s
+      where s.job_id = p_job_id and (s.name ^@ 'jobrunner.event reaction ') is true
+      offset 0) e (id)
+    left join lateral (select a.* from mdm.aa_job a where a.id = e.id offset 0) r on true
+    where r.status is distinct from 'failed'
+      or r.claimed_together is not null
+      or exists (select from mdm._attempts_of(e.id))
+    group by 1;
+end
+$$;
+
 -- Describes the reactions to these jobs, which are about to be cancelled or to die. p_deleted_ids will be deleted.
 -- A reaction that its kind refuses waits for as long as its job exists.
 create or replace function mdm._reaction_notes(p_job_ids bigint[], p_is_cancel boolean, p_deleted_ids bigint[])
@@ -63,7 +95,10 @@ parallel safe
 as $$
 begin
   return query
-    select r.id, n.reason, format(n.detail, r.on_death), r.on_death
+    select r.id, n.reason,
+      format(n.detail, r.on_death, (
+        select ' again (it ' || p.fact || ')' from mdm._past_reactions(r.id) p where p.job_kind = r.on_death)),
+      r.on_death
     from (
       select d.id, d.on_death, (
           select mdm._job_problem(
@@ -78,8 +113,8 @@ begin
       where f.job_id = any (p_deleted_ids) and k.on_death is not null
       offset 0) r
     join (values
-      ('reaction', 'on_death (%s) will run, and a replay does not undo that'),
-      ('reaction waits', 'on_death (%s) will run, but only once its kind accepts the job'),
+      ('reaction', 'on_death (%s) will run%s, and a replay does not undo that'),
+      ('reaction waits', 'on_death (%s) will run%s, but only once its kind accepts the job'),
       ('reaction lost', 'on_death (%s) will never run, because its kind refuses the job now')) n (reason, detail)
       on n.reason = case
         when r.is_accepted then 'reaction'

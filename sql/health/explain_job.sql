@@ -73,7 +73,7 @@ begin
       return query select 'next in line', 'no job of this kind is ahead of it', null::timestamptz;
     end if;
   end if;
-  return query select n.reason, n.detail, null::timestamptz from mdm._replay_notes(v_job, '{}') n;
+  return query select n.reason, n.detail, null::timestamptz from mdm._notes_on_replay(v_job, '{}') n;
   return query
     select case when e.expires_at <= v_now then 'expired' else 'expires' end,
       case

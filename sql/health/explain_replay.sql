@@ -18,15 +18,20 @@ declare
 begin
   perform mdm.require_isolation();
   return query
-    select j.id, n.reason, n.detail, jsonb_strip_nulls(jsonb_build_object('parent_id', n.parent_id))
+    select j.id, n.reason, n.detail, jsonb_strip_nulls(n.details)
     from mdm.aa_job j
-    cross join lateral mdm._replay_notes(j, c_sorted_ids) n
+    cross join lateral (
+      select a.* from mdm._notes_on_replay(j, c_sorted_ids) a
+      union all
+      select 'members dead', m.* from mdm._dead_members(j.id, c_sorted_ids) m) n
     where j.id = any (c_sorted_ids)
     order by j.id;
 end
 $$;
 
 comment on function mdm.explain_replay(bigint[]) is
-  'Returns warnings about replaying these jobs, and the children that would be replayed with them. reason is "failure '
-  'stays" if a failed wait is not repeated, "work undone" if on_death may have run, or "parent dead" if a dead or '
-  'cancelled parent is not among them; details then has its parent_id. Jobs that cannot be replayed are left out.';
+  'Returns warnings about replaying these jobs, and the children that would be replayed with them. reason is "created '
+  'anew" if children cannot be replayed and so start from the beginning (details has child_ids), "work undone" if '
+  'on_death has run or is under way (on_death, reaction_ids), or "failure stays" if a failed wait is not repeated. It '
+  'is "parent dead" (parent_id), "callback dead" (callback_id) or "members dead" (member_id) if such a job is dead or '
+  'cancelled, and not among them. Jobs that cannot be replayed are left out.';

@@ -14,14 +14,13 @@ from psycopg.errors import InsufficientPrivilege
 from jobrunner.cli.filters import warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import cell, show
-from jobrunner.cli.workflows import replay_notes
 from jobrunner.db.call import Call
 from jobrunner.db.queries import confirmed as shown_jobs
 from jobrunner.db.queries import effects
 from jobrunner.db.queries.operator import count_affected_children, get_job, unfinished_imports
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError
-from jobrunner.formatting import ABANDONING, CASCADING, import_warning, replay_warnings, with_children
+from jobrunner.formatting import ABANDONING, CASCADING, import_warning, with_children
 
 JOB_ERROR_CLASS: Final = "MJ"  # these SQLSTATEs refuse one job, and leave the others possible
 SHOWN: Final = 20  # more jobs than this are counted instead of listed
@@ -43,7 +42,6 @@ def one_by_one(
 ) -> None:
     """Show the jobs, ask, then act on each of them. Raises JobrunnerError if any is refused, or would be."""
     jobs = list(dict.fromkeys(jobs))
-    notes = replay_notes(session, jobs) if verb == "replay" else []
     calls: Iterable[tuple[int, Call[str]]] = ((job_id, act(job_id)) for job_id in jobs)
     ends = {} if yes else shown_jobs.ends_of(session.run, jobs)
     if not yes:
@@ -55,19 +53,19 @@ def one_by_one(
         gone = (None, None, "gone", None, None)
         states = [row for job_id in jobs for row in session.run(get_job(job_id=job_id)) or [(job_id, *gone)]]
         show(["job_id", "kind", "tenant", "status", "attempts", "last_error"], states, as_json=as_json)
-        _warn(notes)
         _warn_of_running(session, verb, jobs)
     _warn_of_imports(session, verb, jobs)
-    side_effects = effects_of(session, verb, jobs) if yes else []
+    side_effects = effects_of(session, verb, jobs) if yes or verb == "replay" else []
     if not yes and not agreed(session, verb, jobs, f"{_word(verb)} {jobs_text(len(jobs))}"):
         return
     outcomes = [_outcome(session.run, job_id, call) for job_id, call in calls]
-    advice = {note.job_id: note.detail for note in notes if note.reason == "parent dead" and note.job_id in jobs}
+    advice = {
+        i: each.detail for each in side_effects if each.reason == "parent dead" for i in each.job_ids if i in jobs
+    }
     advised = [found._replace(remedy=found.remedy or advice.get(found.job_id)) for found in outcomes]
     show(Outcome._fields, advised, as_json=as_json)
     if yes:
-        warn_of_effects(effects.happened(side_effects))
-        _warn([note for note in notes if advice.get(note.job_id) != note.detail])
+        warn_of_effects(effects.happened(each for each in side_effects if each.detail not in advice.values()))
     else:
         unfinished = [found.job_id for found in outcomes if not found.remedy and not ends[found.job_id]]
         _warn_of_running(session, verb, unfinished, is_over=True)
@@ -94,8 +92,6 @@ def in_bulk(
     before = None if yes else shown_jobs.deaths_before(session.run, verb, changed)
     if not yes:
         _show_outcomes(planned, limit, none, as_json=as_json)
-    if verb == "replay":
-        _warn(replay_notes(session, changed))
     _warn_of_imports(session, verb, changed)
     if yes:
         found = effects_of(session, verb, changed)
@@ -114,14 +110,14 @@ def in_bulk(
 
 
 def agreed(session: Session, verb: str, job_ids: Sequence[int], question: str, remark: str = "") -> bool:
-    """Name an action's effects and ask. Ask again if it would by then run a reaction that was not named."""
+    """Name an action's effects and ask. Ask again if it would by then have a grave one that was not named."""
     found = effects_of(session, verb, job_ids)
     while True:
         warn_of_effects(found)
         if not confirmed(f"{question}{_children(session, verb, job_ids)}?{remark}"):
             return False
-        announced, found = effects.reaction_kinds(found), effects_of(session, verb, job_ids)
-        if not effects.has_new_reaction(found, announced):
+        announced, found = effects.grave_effects(found), effects_of(session, verb, job_ids)
+        if not effects.has_new_effect(found, announced):
             return True
         typer.echo(effects.MORE_EFFECTS, err=True)
 
@@ -164,11 +160,6 @@ def _children(session: Session, verb: str, job_ids: Sequence[int]) -> str:
     if text and not _is_interactive():
         typer.echo(f"this would {_word(verb)} {jobs_text(len(job_ids))}{text}", err=True)
     return text
-
-
-def _warn(notes: Sequence[Any]) -> None:
-    for line in replay_warnings(notes):
-        typer.echo(f"warning: {cell(line, cut=None)}", err=True)
 
 
 def _warn_of_running(session: Session, verb: str, job_ids: Sequence[int], *, is_over: bool = False) -> None:

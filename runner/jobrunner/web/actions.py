@@ -65,7 +65,7 @@ def _preview_recovery(login: Login, verb: str, fields: Fields) -> Preview:
     facts = [(process(runner.runner_id), plural(runner.running, "job")) for runner in runners]
     runner_ids = [runner.runner_id for runner in runners]
     found = side_effects.find(login, verb, login.ask(effects.jobs_of_runners(runner_ids)))
-    shown = {"runner_ids": runner_ids, "reactions": effects.reaction_kinds(found)}
+    shown = {"runner_ids": runner_ids, "reactions": effects.grave_effects(found)}
     return Preview(subject, shown, facts=facts, warnings=side_effects.warnings(found), is_empty=not runners)
 
 
@@ -166,7 +166,7 @@ ACTIONS: Final[dict[str, Action]] = {
     "replay": Action(
         "Replay",
         "replay_job",
-        "A replayed job runs with its attempts reset, and does not repeat its saved steps.",
+        "A replayed job runs with its attempts reset, and does not repeat its own saved steps.",
         *ON_JOBS,
     ),
     "discard": Action(

@@ -10,7 +10,7 @@ import psycopg
 from jobrunner.db.call import Call, first_line
 from jobrunner.db.queries import confirmed, dashboard, effects, operator
 from jobrunner.errors import UsageError
-from jobrunner.formatting import ABANDONING, CASCADING, import_warning, replay_warnings, with_children
+from jobrunner.formatting import ABANDONING, CASCADING, import_warning, with_children
 from jobrunner.web import side_effects
 from jobrunner.web.formats import plural
 from jobrunner.web.forms import Fields, Preview, sentence
@@ -75,7 +75,7 @@ def preview(login: Login, verb: str, fields: Fields) -> Preview:
     found = side_effects.find(login, verb, result.job_ids)
     return Preview(
         plural(len(result.job_ids), "job") + with_children(verb, _count_children(login, verb, result.job_ids)),
-        shown | {"notes": result.notes, "reactions": effects.reaction_kinds(found)},
+        shown | {"notes": result.notes, "reactions": effects.grave_effects(found)},
         job_ids=result.job_ids,
         warnings=[*side_effects.warnings(found), *running, *_warnings(login, verb, result.job_ids)],
         notes=result.notes,
@@ -196,10 +196,6 @@ def _count_children(login: Login, verb: str, job_ids: Sequence[int]) -> int:
 
 
 def _warnings(login: Login, verb: str, job_ids: Sequence[int]) -> list[str]:
-    """Say what a replay does not put right, or a cancellation does not undo."""
-    lines = []
-    if verb == "replay" and "explain_replay" in login.who.may:
-        lines = replay_warnings(login.act(operator.explain_replay(job_ids), keep=False))
-    elif verb in ABANDONING and (imports := login.act(operator.unfinished_imports(job_ids), keep=False)):
-        lines = [import_warning(imports)]
-    return [sentence(line) for line in lines]
+    """Say what a cancellation does not undo."""
+    imports = login.act(operator.unfinished_imports(job_ids), keep=False) if verb in ABANDONING else []
+    return [sentence(import_warning(imports))] if imports else []

@@ -16,15 +16,15 @@ LINKED_REACTIONS: Final = 3  # of each kind
 
 def find(login: Login, verb: str, job_ids: Sequence[int]) -> list[Effect]:
     """Return what an action would do beyond these jobs."""
-    if verb not in (*CASCADING, "recover") or not job_ids or "explain_action" not in login.who.may:
+    if verb not in (*CASCADING, "recover", "signal") or not job_ids or "explain_action" not in login.who.may:
         return []
     return login.act(effects.explain_action(verb, job_ids), keep=False)  # which may take longer than `ask`
 
 
 def find_again(login: Login, verb: str, job_ids: Sequence[int], announced: Collection[str]) -> list[Effect]:
-    """Return the effects just before the action. Raises Mistake if its confirmation has not named a reaction."""
+    """Return the effects just before the action. Raises Mistake if its confirmation has missed a grave one."""
     found = find(login, verb, job_ids)
-    if effects.has_new_reaction(found, announced):
+    if effects.has_new_effect(found, announced):
         raise Mistake({"": effects.MORE_EFFECTS}, ["reason"])
     return found
 

@@ -9,7 +9,7 @@ from jobrunner.db.queries import dashboard, operator
 from jobrunner.db.queries.effects import name_jobs
 from jobrunner.errors import UsageError
 from jobrunner.formatting import signal_value
-from jobrunner.web import links
+from jobrunner.web import links, side_effects
 from jobrunner.web.formats import plural
 from jobrunner.web.forms import Fields, Mistake, Preview, cause_of, sentence
 from jobrunner.web.logins import Login
@@ -22,7 +22,9 @@ def preview(login: Login, verb: str, fields: Fields) -> Preview:
     """List the jobs that wait for the signal."""
     job_ids = _waiters(login, fields, _waiting_job(login, fields))
     subject = f"this signal to {_counted(job_ids)}" if job_ids[1:] else "this signal"
-    return Preview(subject, job_ids, waiters=_summaries(login, job_ids), inputs={"value": ""})
+    shared = [] if fields["signal"].startswith("job/") else side_effects.find(login, verb, [int(fields["job_id"])])
+    warnings = [sentence(each.detail) for each in shared]
+    return Preview(subject, job_ids, waiters=_summaries(login, job_ids), warnings=warnings, inputs={"value": ""})
 
 
 def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:

@@ -66,7 +66,7 @@ def test_reaction_that_was_not_announced_needs_another_confirmation(admin, conn)
     form = admin.form(path)
     stop_for_repair(conn, "order")
     again = admin.post("/act/stop", **form)
-    assert "would now run another on_death" in again.text
+    assert "would now have another effect" in again.text
     assert WILL_REFUND in again.text
     assert status(conn, parent["id"]) == "pending"
     assert "Enqueued by on_death: refund" in confirm(admin, path)

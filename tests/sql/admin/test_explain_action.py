@@ -22,7 +22,7 @@ from factories.jobs import (
     value,
     violations,
 )
-from factories.waits import CHILD, continue_job, open_wait, resolve, start_parent, stop_for_repair, wait
+from factories.waits import CHILD, continue_job, open_wait, resolve, resume, start_parent, stop_for_repair, wait
 
 KINDS = {
     "plain": {},
@@ -40,6 +40,8 @@ OPEN_ITEMS = """
     where w.state = 'open' and j.status = 'pending'"""
 REACTED = "select (context ->> 'reaction_to')::bigint from mdm.aa_job where job_kind = 'undo' and id > %s"
 REFUSED = "select job_id from mdm.aa_job_refused_reaction"
+ITEMS = "select job_id, wait_no, child_id from mdm.aa_job_wait_item where child_id is not null"
+REPLAY_NOTES = ("created anew", "work undone", "parent dead", "callback dead", "members dead", "failure stays")
 
 
 def explained(conn, action, *job_ids):
@@ -152,10 +154,130 @@ def test_preview_equals_what_the_action_does(conn, connect, seed):
             assert explained(bound, action, *job_ids) == explained(conn, action, *own)
         with conn.transaction(force_rollback=True):
             done = observed(conn, action, job_ids, lambda: perform(conn, action, how, job_ids))  # noqa: B023
-        assert {reason: said[reason] for reason in said.keys() - {"repair", "reaction lost"}} == done, (action, job_ids)
+        others = {"repair", "reaction lost", *REPLAY_NOTES}  # the next test has those of a replay
+        assert {reason: said[reason] for reason in said.keys() - others} == done, (action, job_ids)
         seen |= done.keys()
     assert seen >= {"child", "reaction", "reaction waits", "parent", "batch"}
     assert violations(conn) == {}
+
+
+def observed_replay(conn, job_ids):
+    """Replay jobs, and return from the tables what explain_action should have said, and the children that are lost."""
+    before, items = {job["id"]: job["status"] for job in rows(conn, JOBS)}, set(conn.execute(ITEMS))
+    perform(conn, "replay", STATES["replay"], job_ids)
+    after, kept = {job["id"]: job["status"] for job in rows(conn, JOBS)}, set(conn.execute(ITEMS))
+    replayed = {job_id for job_id in before if after[job_id] != before[job_id]}
+    dead = {job_id for job_id, status in after.items() if status in STATES["replay"]}
+    found = {
+        "created anew": {parent for parent, _, _ in items - kept},
+        "work undone": replayed.intersection(column(conn, REACTED + " and status <> 'failed'", 0)),
+        "parent dead": {child for parent, no, child in items if no and child in replayed and parent in dead},
+        "callback dead": {child for parent, no, child in items if not no and child in replayed and parent in dead},
+        "members dead": {parent for parent, no, child in items if not no and parent in replayed and child in dead},
+    }
+    return {reason: each for reason, each in found.items() if each}, {child for _, _, child in items - kept}
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(1, 6))])
+@pytest.mark.slow
+def test_preview_of_a_replay_follows_cancellations_discards_and_repairs(conn, seed):
+    chance, seen = random.Random(seed), set()
+    make_kind(conn, "undo")
+    for kind, settings in KINDS.items():
+        make_kind(conn, kind, max_attempts=1, **settings)
+    grow(conn, chance, [make_tenant(conn), make_tenant(conn)])
+    for _ in range(12):
+        for action in STATES:
+            perform(conn, action, *choose(chance, rows(conn, JOBS), action))
+        resolve(conn)
+        for job in claim(conn, *KINDS, limit=3):
+            stop_for_repair(conn, claimed=job) if chance.random() < 0.5 else fail(conn, job, retryable=False)
+        for job_id in column(conn, "select id from mdm.aa_job where job_kind = 'undo' and status = 'pending'")[::4]:
+            call(conn, "stop_job", job_id=job_id)
+        dead = [job["id"] for job in rows(conn, JOBS) if job["status"] in STATES["replay"]]
+        for size in (1, 4, len(dead) // 2):
+            job_ids = sorted(chance.sample(dead, min(size, len(dead))))
+            notes = call(conn, "explain_action", action="replay", job_ids=job_ids)
+            with conn.transaction(force_rollback=True):
+                done, lost = observed_replay(conn, job_ids)
+            said = {reason: {each["job_id"] for each in notes if each["reason"] == reason} for reason in REPLAY_NOTES}
+            assert {reason: each for reason, each in said.items() if each and reason != "failure stays"} == done
+            assert {child for each in notes for child in each["details"].get("child_ids", ())} == lost
+            seen |= done.keys()
+    assert seen >= {"created anew", "work undone", "parent dead"}
+    assert violations(conn) == {}
+
+
+def said(conn, action, *job_ids):
+    return {each["reason"]: each["detail"] for each in call(conn, "explain_action", action=action, job_ids=[*job_ids])}
+
+
+def test_replay_names_the_discarded_child_that_starts_again(conn):
+    wait(conn, start_parent(conn), CHILD)
+    child_id = stop_for_repair(conn)
+    call(conn, "discard_job", job_id=child_id)
+    parent, _ = resume(conn)
+    fail(conn, parent, retryable=False)
+    assert said(conn, "replay", parent["id"]) == {
+        "created anew": f"child {child_id} no longer exists, and will be created anew without saved steps, so work that"
+        " was done is done again"
+    }
+    call(conn, "replay_job", job_id=parent["id"])
+    wait(conn, claim_one(conn, "parent"), CHILD)
+    assert claim_one(conn)["id"] > child_id
+
+
+def test_reaction_is_remembered_after_a_replay_and_a_second_stop(conn):
+    job_id = enqueue(conn, make_kind(conn, "order", on_death=make_kind(conn, "refund")))
+    call(conn, "stop_job", job_id=stop_for_repair(conn, "order"))
+    finish(conn, claim_one(conn, "refund"))
+    call(conn, "replay_job", job_id=job_id)
+    stop_for_repair(conn, "order")
+    assert said(conn, "replay", job_id)["work undone"].startswith(
+        "on_death (refund) has already run, and a replay does not redo what that undoes; another death or cancellation"
+    )
+    for action in ("stop", "discard"):
+        assert said(conn, action, job_id)["reaction"].startswith(
+            "on_death (refund) will run again (it has already run)"
+        )
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_cancellation_after_a_failed_attempt_has_no_reaction_unless_the_job_is_older_than_the_records(conn, is_old):
+    job_id = enqueue(conn, make_kind(conn, "order", on_death=make_kind(conn, "refund")))
+    fail(conn, claim_one(conn, "order"))
+    call(conn, "stop_job", job_id=job_id)
+    conn.execute("update mdm.aa_job set created_at = '2020-01-01Z' where %s", [is_old])
+    assert ["may already" in each for each in said(conn, "replay", job_id).values()] == [True] * is_old
+
+
+def test_reaction_that_was_cancelled_counts_only_if_it_had_started(conn):
+    make_kind(conn, "order", on_death=make_kind(conn, "refund"))
+    started, unstarted = (make_job(conn, "dlq", "order")["id"] for _ in range(2))
+    claim_one(conn, "refund")
+    for job_id in column(conn, "select id from mdm.aa_job where job_kind = 'refund'"):
+        call(conn, "stop_job", job_id=job_id)
+    assert explained(conn, "replay", started, unstarted) == {"work undone": [started]}
+
+
+def test_member_and_callback_each_need_their_own_replay(conn):
+    call(conn, "enqueue_batch", jobs=Jsonb([CHILD]), then={"job_kind": make_kind(conn, "report")})
+    member_id = stop_for_repair(conn)
+    resolve(conn)
+    callback = claim_one(conn, "report")
+    fail(conn, callback, retryable=False)
+    assert (
+        f"job {callback['id']}, is dead, and needs its own replay" in said(conn, "replay", member_id)["callback dead"]
+    )
+    assert [*said(conn, "replay", callback["id"])] == ["members dead"]
+    assert [*said(conn, "replay", member_id, callback["id"])] == ["repair"]
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_only_a_shared_signal_reaches_later_workflows(conn, is_shared):
+    parent = start_parent(conn)
+    wait(conn, parent, {"signal": "approved" if is_shared else f"job/{parent['id']}/approved"})
+    assert explained(conn, "signal", parent["id"]) == ({"shared signal": [parent["id"]]} if is_shared else {})
 
 
 def test_preview_names_the_parent_and_batch_without_locking_them(conn, connect):

@@ -195,7 +195,15 @@ def test_bulk_replay_sums_up_its_warnings(conn, dsn, options):
     for _ in range(5):
         kill(conn, start_parent(conn, "order"))
     code, _, log = run(dsn, "dlq", "replay", "--all", *options)
-    assert (code, log.count("on_death (undo) may already have undone")) == (0, 3)
+    assert (code, log.count("on_death (undo) is already under way")) == (0, 1)
+    assert "warning: jobs " in log
+
+
+def test_bulk_replay_names_only_the_first_dead_parents(conn, dsn):
+    for _ in range(5):
+        kill(conn, fail_child(conn)[0])
+    log = run(dsn, "dlq", "replay", "--kind", "reindex", "--yes")[2]
+    assert log.count("replay its parent") == 3
     assert "and 2 more like this" in log
 
 

@@ -6,8 +6,13 @@ from typing import Final, NamedTuple
 from jobrunner.db.call import Call
 
 NAMED_JOBS: Final = 5
+LINES_OF_A_REASON: Final = 3  # where each job has a text of its own
 MORE_EFFECTS: Final = (
-    "Nothing was changed, because the action would now run another on_death. Check it, and confirm again."
+    "Nothing was changed, because the action would now have another effect. Check it, and confirm again."
+)
+# An action is confirmed again if one of these appears after its confirmation.
+GRAVE: Final = frozendict(
+    {"reaction": "reaction", "reaction waits": "reaction", "work undone": "undone", "created anew": "anew"}
 )
 
 
@@ -21,13 +26,14 @@ class Effect(NamedTuple):
 
 
 def explain_action(action: str, job_ids: Sequence[int]) -> Call[list[Effect]]:
-    """Return the effects of stop, discard, replay or recover, except on children, which confirmations count."""
+    """Return the effects of an action, except on children, which confirmations count."""
     return Call(
         """select reason, detail, details ->> 'on_death', array_agg(job_id order by job_id)
            from mdm.explain_action(%(action)s, %(job_ids)s::bigint[])
            where reason <> 'child'
            group by 1, 2, 3
-           order by array_position('{repair,death,superseded,reaction}', reason), 1 desc, 2""",
+           order by array_position('{created anew,work undone,repair,death,superseded,reaction}', reason), 1 desc,
+             min(job_id), 2""",
         lambda rows: [Effect(*row) for row in rows],
         {"action": action, "job_ids": list(job_ids)},
     )
@@ -39,16 +45,14 @@ def jobs_of_runners(runner_ids: Sequence[str]) -> Call[list[int]]:
     return Call(query, lambda rows: [job_id for (job_id,) in rows], {"runner_ids": list(runner_ids)})
 
 
-def reaction_kinds(effects: Iterable[Effect]) -> list[str]:
-    """Return the kinds of the reactions that the action itself causes."""
-    return sorted(
-        {each.on_death for each in effects if each.on_death and each.reason in ("reaction", "reaction waits")}
-    )
+def grave_effects(effects: Iterable[Effect]) -> list[str]:
+    """Return a name for each sort of effect that a confirmation must have announced."""
+    return sorted({f"{GRAVE[each.reason]} {each.on_death or ''}" for each in effects if each.reason in GRAVE})
 
 
-def has_new_reaction(effects: Iterable[Effect], announced: Collection[str]) -> bool:
-    """Return whether a reaction was not announced, as when a child has stopped for a repair since the confirmation."""
-    return any(kind not in announced for kind in reaction_kinds(effects))
+def has_new_effect(effects: Iterable[Effect], announced: Collection[str]) -> bool:
+    """Return whether a grave effect was not announced, as when a child has been discarded since the confirmation."""
+    return any(name not in announced for name in grave_effects(effects))
 
 
 def happened(effects: Iterable[Effect], spared: Iterable[Effect] = ()) -> list[Effect]:
@@ -59,8 +63,16 @@ def happened(effects: Iterable[Effect], spared: Iterable[Effect] = ()) -> list[E
 
 
 def lines(effects: Iterable[Effect], name: Callable[[int], str] = str) -> list[str]:
-    """Write a line for each effect, which begins with its first jobs."""
-    return [f"{name_jobs(each.job_ids, name)}: {each.detail}" for each in effects]
+    """Write a line for each effect, which begins with its first jobs. Of many alike, a few stand for the others."""
+    written = []
+    groups: dict[tuple[str, str | None], list[Effect]] = {}
+    for each in effects:
+        groups.setdefault((each.reason, each.on_death), []).append(each)
+    for alike in groups.values():
+        written += [f"{name_jobs(each.job_ids, name)}: {each.detail}" for each in alike[:LINES_OF_A_REASON]]
+        if rest := sum(len(each.job_ids) for each in alike[LINES_OF_A_REASON:]):
+            written[-1] += f" (and {rest:,} more like this)"
+    return written
 
 
 def name_jobs(job_ids: Sequence[int], name: Callable[[int], str] = str) -> str:

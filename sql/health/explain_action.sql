@@ -22,6 +22,7 @@ declare
         when 'discard' then j.status in ('pending', 'dlq', 'failed')
         when 'replay' then mdm._is_replayable(j)
         when 'recover' then j.status = 'running'
+        when 'signal' then j.status = 'pending'
       end);
   c_deleted_ids constant bigint[] := case p_action when 'discard' then c_chosen_ids else '{}' end;
   c_blocker_ids constant bigint[] := mdm._former_blockers(c_deleted_ids);
@@ -37,9 +38,9 @@ declare
   c_notice_kinds constant text[] := array(select k.job_kind from mdm._celery_notice_kinds() k where k.enabled);
 begin
   perform mdm.require_isolation();
-  if (p_action in ('stop', 'discard', 'replay', 'recover')) is not true then
+  if (p_action in ('stop', 'discard', 'replay', 'recover', 'signal')) is not true then
     raise exception using errcode = 'MJ005', message = format('unknown action %L', p_action),
-      hint = 'Use stop, discard, replay or recover.';
+      hint = 'Use stop, discard, replay, recover or signal.';
   end if;
   return query
     with note (job_id, reason, detail, job_kind) as (
@@ -63,15 +64,29 @@ begin
       from mdm._celery_notices(c_unfinished_ids, c_notice_kinds) n
       where c_is_cancel
       union all
-      select w.* from mdm._waiter_notes(c_ended_ids) w)
+      select w.* from mdm._waiter_notes(c_ended_ids) w
+      union all
+      select c.id, 'shared signal', 'a signal without an addressee is kept, so it also reaches workflows that wait for '
+        'the same key later', null
+      from unnest(c_chosen_ids) c (id)
+      where p_action = 'signal' and (
+        select true
+        from mdm.aa_job_wait w
+        cross join lateral mdm._item_states(w.job_id, w.wait_no) i
+        where w.job_id = c.id and (w.state = 'open' and i.status = 'pending' and not i.signal ^@ 'job/') is true
+        limit 1))
     select n.job_id, n.reason, n.detail, jsonb_strip_nulls(jsonb_build_object('on_death', n.job_kind))
     from note n;
+  if p_action = 'replay' then
+    return query select r.* from mdm.explain_replay(c_chosen_ids) r;
+  end if;
 end
 $$;
 
 comment on function mdm.explain_action(text, bigint[]) is
-  'Returns what the action stop, discard, replay or recover (pass all the jobs of the runner) would do besides '
-  'changing these jobs. It changes and locks nothing. reason is "repair" (the job has stopped for one), "child" or '
-  '"superseded" (it is changed too), "death", "reaction", "reaction waits", "reaction lost", "celery" (Celery is '
-  'told), "parent" (its wait will fail) or "batch" (this callback loses a member). details has the kind of on_death. '
-  'Jobs that the action would refuse, or that the login cannot see, are left out. Raises MJ005 for another action.';
+  'Returns what the action stop, discard, replay, recover (pass all the jobs of the runner) or signal (pass those that '
+  'wait) would do besides changing these jobs. It changes and locks nothing. reason is "repair" (the job has stopped '
+  'for one), "child" or "superseded" (it is changed too), "death", "reaction", "reaction waits", "reaction lost", '
+  '"celery" (Celery is told), "parent" (its wait will fail), "batch" (this callback loses a member) or "shared signal". '
+  'details has the kind of on_death. A replay also has the rows of explain_replay. Jobs that the action would refuse, '
+  'or that the login cannot see, are left out. Raises MJ005 for another action.';
