@@ -12,7 +12,7 @@ begin
   return query
     with runner as materialized (
       select r.kinds
-      from mdm._live_runners() r
+      from mdm._alive_runners() r
       where p_job.job_kind = any (r.kinds)
         and (r.tenant_ids is null or p_job.tenant_id = any (r.tenant_ids)))
     select k.*

@@ -48,8 +48,29 @@ begin
 end
 $$;
 
+-- Says how soon these jobs of silent runners return or, without an attempt left, die. p_verb is "return" or "returns".
+create or replace function mdm._describe_return(p_verb text, p_job_ids bigint[])
+returns text
+language plpgsql
+as $$
+declare
+  c_runner_ids constant text[] := array(select j.claimed_by from mdm.aa_job j where j.id = any (p_job_ids));
+  c_surviving constant int := coalesce(cardinality(mdm._array_except(p_job_ids, mdm._jobs_dying_in_recovery(array(
+    select j.id
+    from mdm._kinds_with_claims() k
+    cross join lateral mdm._claimed_jobs(k.job_kind) j
+    where j.claimed_by = any (c_runner_ids))))), 0);
+begin
+  return case c_surviving
+    when cardinality(p_job_ids) then p_verb
+    when 0 then 'will move to the dead letter queue, with no attempt left,'
+    else format('%s or, with no attempt left, move to the dead letter queue', p_verb)
+  end || ' ' || mdm._describe_recovery(p_job_ids);
+end
+$$;
+
 -- Says what is wrong with the runner of a running job. NULL = nothing.
--- A runner counts as vanished only after a minute or more, but the end of its sessions shows at once.
+-- A runner counts as vanished only once it has missed its reports, but the end of its sessions shows at once.
 create or replace function mdm._describe_runner_trouble(p_job mdm.aa_job)
 returns text
 language plpgsql
@@ -61,7 +82,7 @@ begin
     v_loss := 'has vanished';
   elsif exists (
     select
-    from mdm._live_runners() r
+    from mdm._alive_runners() r
     where r.runner_id = p_job.claimed_by
       and mdm._refused_since(r.runner_id) is not null)
   then
@@ -71,6 +92,6 @@ begin
   else
     return null;
   end if;
-  return format('that runner %s, and the job returns %s', v_loss, mdm._describe_recovery(array[p_job.id]));
+  return format('that runner %s, and the job %s', v_loss, mdm._describe_return('returns', array[p_job.id]));
 end
 $$;

@@ -2,8 +2,6 @@
 create or replace function mdm.vanished_runners()
 returns table (runner_id text, seen_at timestamptz, running bigint)
 language sql
-stable
-parallel safe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

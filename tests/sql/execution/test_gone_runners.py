@@ -74,17 +74,45 @@ def test_job_of_a_gone_runner_is_recovered_after_a_minute(conn, runner):
     assert violations(conn) == {}
 
 
-def test_disconnected_runner_is_not_shown_as_alive(conn, runner):
+def test_disconnected_runner_is_shown_alike_everywhere_and_has_time_to_reconnect(conn, connect, runner):
     def alive():
-        metric = "select max(value) from mdm.job_metrics() where metric = 'mdm_jobs_live_runners'"
-        check = "select value from mdm.v_job_checks where item = 'live'"
-        listed = {row["runner_id"]: row["seen_at"] is not None for row in call(conn, "job_runners")}
-        return listed, value(conn, metric), value(conn, check)
+        """Return what each list, warning and explanation says about the victim."""
+        metric = "select value from mdm.job_metrics() where metric = 'mdm_jobs_live_runners' and job_kind = %s"
+        warnings = {row["name"] for row in call(monitor, "job_warnings")}
+        return {
+            any(row["runner_id"] == "victim" and row["seen_at"] for row in call(monitor, "job_runners")),
+            value(monitor, metric, KIND) == 1,
+            value(monitor, "select value from mdm.v_job_checks where item = 'live'") == "2",
+            not call(monitor, "vanished_runners"),
+            "vanished_runner" not in warnings,
+            "no_runner" not in warnings,
+            "has vanished" not in call(monitor, "explain_job", job_id=held)[0]["detail"],
+            "no live runner" not in [row["reason"] for row in call(monitor, "explain_job", job_id=due)],
+        }
 
-    running(conn)
-    assert alive() == ({"victim": True, "witness": True}, 2, "2")
+    monitor, held, due = connect(role="mdm_monitor"), running(conn), enqueue(conn, KIND, available_at="2020-01-01Z")
+    conn.execute("update mdm.aa_job set created_at = available_at where id = %s", [due])
+    call(conn, "announce_runner", runner_id="victim", kinds=[KIND])
+    call(conn, "announce_runner", runner_id="witness", kinds=[make_kind(conn, "other")])
+    let_time_pass(conn, 20, reporting="witness")
+    assert alive() == {True}, "it is slow, but connected"
+    announce(runner, "victim")
     disconnect(conn, runner)
-    assert alive() == ({"victim": False, "witness": True}, 1, "1")
+    assert alive() == {True}, "it may be reconnecting"
+    let_time_pass(conn, 16, reporting="witness")
+    assert alive() == {False}
+    register(connect(role="mdm_worker"), "victim")
+    assert alive() == {True}
+
+
+def test_job_without_an_attempt_left_is_not_promised_to_return(conn, runner):
+    job_id = running(conn, max_attempts=1)
+    disconnect(conn, runner)
+    let_time_pass(conn, 16, reporting="witness")
+    fate = "will move to the dead letter queue, with no attempt left, within about"
+    assert fate in call(conn, "explain_job", job_id=job_id)[0]["detail"]
+    assert fate in value(conn, "select value from mdm.job_warnings() where name = 'vanished_runner'")
+    assert recover_after(conn, 900) == {job_id: "dlq"}
 
 
 def test_long_job_of_a_live_runner_keeps_its_stale_ttl_while_another_runner_is_gone(conn, runner):
