@@ -87,6 +87,6 @@ comment on function mdm.explain_action(text, bigint[]) is
   'Returns what the action stop, discard, replay, recover (pass all the jobs of the runner) or signal (pass those that '
   'wait) would do besides changing these jobs. It changes and locks nothing. reason is "repair" (the job has stopped '
   'for one), "child" or "superseded" (it is changed too), "death", "reaction", "reaction waits", "reaction lost", '
-  '"celery" (Celery is told), "parent" (its wait will fail), "batch" (this callback loses a member) or "shared signal". '
-  'details has the kind of on_death. A replay also has the rows of explain_replay. Jobs that the action would refuse, '
-  'or that the login cannot see, are left out. Raises MJ005 for another action.';
+  '"celery" (Celery is told), "parent" (its wait will fail), "batch" (this callback loses a member) or "shared '
+  'signal". details has the kind of on_death. A replay also has the rows of explain_replay. Jobs that the action '
+  'would refuse, or that the login cannot see, are left out. Raises MJ005 for another action.';
