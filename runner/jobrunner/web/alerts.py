@@ -73,7 +73,7 @@ def _button(check: Any) -> tuple[str, str]:
         case "dlq":
             return "Review", link("/dead", job_kind=name)
         case "failing endpoint" | "paused endpoint" | "disabled endpoint" | "dead deliveries":
-            return "Show webhooks", "/webhooks"
+            return "Show webhooks", link("/webhooks", tenant_id=check.tenant_id)
     if check.job_id:
         return f"Show job {check.job_id}", f"/jobs/{check.job_id}"
     if name in ("(runners)", "(upkeep)"):

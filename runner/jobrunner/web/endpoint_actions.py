@@ -38,7 +38,8 @@ def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:
         return webhooks.describe_enabling(login.act(webhooks.enable_endpoint(endpoint_id, reason)))
     if verb == "resend-delivery":
         resent = login.act(webhooks.resend_deliveries(endpoint_id, reason, event_id=event_id))
-        return webhooks.describe_resending(resent, event_id)
+        held = webhooks.hold_warnings(endpoint_id, login.ask) if resent.endpoint_enabled else []
+        return " ".join([webhooks.describe_resending(resent, event_id), *held])
     dead = webhooks.Dead(*shown)
     warnings = webhooks.replay_warnings(endpoint_id, login.ask)
     count = login.act(webhooks.replay_counted(endpoint_id, event_id, dead, reason))

@@ -60,7 +60,10 @@ begin
     case when d.completed_at is null and v_endpoint.o_enabled
       then greatest(d.available_at::timestamptz, v_endpoint.o_paused_until)
     end,
-    d.completed_at::timestamptz, null::jsonb
+    d.completed_at::timestamptz,
+    case when v_endpoint.o_paused_until > clock_timestamp()
+      then jsonb_build_object('paused_until', v_endpoint.o_paused_until)
+    end
   from (select u.id from unnest(v_event_ids) u (id) where u.id < v_before order by u.id desc limit c_limit) e
   cross join lateral (
     select c.status, c.attempts, c.response_status, c.last_error, c.available_at, c.completed_at
@@ -81,5 +84,6 @@ comment on function mdm.list_webhook_deliveries(uuid, bigint, int, jsonb) is
   'Lists up to p_limit (1 to 10,000) deliveries of an endpoint, newest event first, or only that of p_event_id. For '
   'the next page, pass the last event_id as the option before_event_id. The status is pending, failed (to be retried), '
   'delivered or dlq. response_status and last_error describe the last attempt, and created_at is the time of the '
-  'event. next_attempt_at is NULL once the delivery has completed, and while the endpoint is disabled. details is '
-  'reserved, and NULL. No payload is shown. Errors: MJ002 unknown endpoint, MJ005 invalid limit or unknown option.';
+  'event. next_attempt_at is NULL once the delivery has completed, and while the endpoint is disabled. details has '
+  'paused_until while the endpoint is paused, and is otherwise NULL. No payload is shown. Errors: MJ002 unknown '
+  'endpoint, MJ005 invalid limit or unknown option.';
