@@ -28,9 +28,13 @@ parallel safe
 as $$
 declare
   c_varying constant text := '[[:alnum:]_.:/@<>-]*[0-9@][[:alnum:]_.:/@<>-]*';
-  v_line text := left(split_part(btrim(coalesce(p_error, ''), E' \r\n\t'), E'\n', 1), 300);
+  v_line text := left(split_part(btrim(coalesce(p_error, ''), E' \r\n\t'), E'\n', 1), 301);
   v_after int := regexp_instr(v_line, '(^|HTTP |: |… )[45][0-9][0-9](?![[:alnum:]_.-])', 1, 1, 1);
 begin
+  if length(v_line) > 300 then  -- the last word is cut, so it is masked like a number
+    v_line := regexp_replace(left(v_line, 299), '[[:alnum:]_.:/@<>-]{1,40}$', '') || '0';
+    v_after := case when v_after <= length(v_line) then v_after else 0 end;
+  end if;
   if v_after = 0 then
     return regexp_replace(v_line, c_varying, '…', 'g');
   end if;

@@ -88,7 +88,8 @@ $$;
 
 comment on function mdm.explain_job(bigint) is
   'Returns every reason why a job is not running. For a pending job, reason is "waits for jobs", "waits for a '
-  'signal", "sleeping", "waits for its batch", "not due", "lock key taken", "limit reached", "rate limited", "cooling '
+  'signal", "sleeping", "waits for its batch", "wait ended", '
+  '"not due", "lock key taken", "limit reached", "rate limited", "cooling '
   'down", "kind paused", "no live runner", "no connections", "workers busy", "row locked", "table locked", "read '
   'only", "copied database", "isolation", "waits for an older job", "behind others" or "next in line". '
   'For other jobs it is "running", "finished", "stopped" or '

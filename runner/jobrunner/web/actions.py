@@ -6,8 +6,11 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final, LiteralString
 from uuid import UUID
 
-from jobrunner.db.queries import cool_downs, dashboard, effects, operator
+import psycopg
+
+from jobrunner.db.queries import confirmed, cool_downs, dashboard, effects, operator, tenants
 from jobrunner.db.queries.supervisor import recover_runner
+from jobrunner.errors import UsageError
 from jobrunner.formatting import pause_effect, process
 from jobrunner.web import endpoint_actions, job_actions, limit_actions, side_effects, signal_actions
 from jobrunner.web.formats import plural, timestamp
@@ -25,6 +28,10 @@ SCHEDULE_RESULTS: Final = {
     "resume-schedule": "Schedule {name} was resumed.",
     "run-schedule": "Schedule {name} enqueued job {result}.",
 }
+RUN_REFUSALS: Final = frozendict(
+    MJ003="Schedule {name} cannot run, because its kind is disabled. Ask an administrator to enable the kind.",
+    MJ004="The last job of schedule {name} has not ended, and runs may not overlap. Wait for it, or cancel it.",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +97,9 @@ def _preview_kind(login: Login, verb: str, fields: Fields) -> Preview:
     if verb == "resume":
         return Preview(kind, pause, facts=facts)
     effect = pause_effect(kind, stops_jobs=login.ask(operator.pause_stops_jobs(kind)))
-    return Preview(kind, pause, effect, facts, inputs={"hours": "1", "reason": ""}, choices={"hours": PAUSES})
+    is_endless, reason = pause or (False, None)
+    inputs = {"hours": "" if is_endless else "1", "reason": reason or ""}
+    return Preview(kind, pause, effect, facts, inputs=inputs, choices={"hours": PAUSES})
 
 
 def _present_pause(ask: dashboard.Ask, name: str) -> tuple[list[Any] | None, list[tuple[str, str]]]:
@@ -145,13 +154,22 @@ def _preview_schedule(login: Login, verb: str, fields: Fields) -> Preview:
         if is_open and (each.name, each.tenant_id) == (name, tenant_id):
             cause = f"Its job {each.last_job_id} has not ended, and runs may not overlap. Wait for it, or cancel it."
             return Preview(name, warnings=[cause], is_empty=True)
-    return Preview(name)
+    return Preview(name, login.ask(confirmed.server_time()))
 
 
 def _change_schedule(login: Login, verb: str, fields: Fields, shown: Any) -> str:
     tenant_id = UUID(fields["tenant_id"]) if fields.get("tenant_id") else None
-    returned = login.act(dashboard.change_schedule(ACTIONS[verb].function, fields["schedule"], tenant_id))
-    return SCHEDULE_RESULTS[verb].format(name=fields["schedule"], result=returned)
+    name, shown_at = fields["schedule"], shown and datetime.fromisoformat(shown)
+    if verb == "resume-schedule" and shown_at and login.ask(tenants.last_pause(name, tenant_id, shown_at)):
+        cause = f"Nothing was changed, because {name} was paused meanwhile. Confirm again to end that pause."
+        raise Mistake({"": cause}, [])
+    try:
+        returned = login.act(dashboard.change_schedule(ACTIONS[verb].function, name, tenant_id))
+    except psycopg.Error as error:
+        if verb == "run-schedule" and error.sqlstate in RUN_REFUSALS:
+            raise UsageError(RUN_REFUSALS[error.sqlstate].format(name=name)) from error
+        raise
+    return SCHEDULE_RESULTS[verb].format(name=name, result=returned)
 
 
 ON_JOBS: Final = (job_actions.preview, job_actions.perform)

@@ -153,10 +153,10 @@ def _causes(login: Login, verb: str, fields: Fields, stored: Any, changes: Field
 
 
 def _rate_problem(name: str, text: str) -> str | None:
-    """Say that a refused text is no rate at all. The database's words for that are meant for callers of SQL."""
+    """Say that a refused text is no rate at all, or 0. The database's words for that are meant for callers of SQL."""
     try:
-        if name in RATE_OF_BURST.values():
-            parse_rate(text)
+        if name in RATE_OF_BURST.values() and not parse_rate(text):
+            return "This rate must be above 0. To stop the jobs of a kind, use Pause on its page."
     except ValueError as error:
         return sentence(str(error))
     return None

@@ -3,7 +3,12 @@
 NUL marks a link. PostgreSQL cannot store that character, so no name, key or error can pass for one.
 """
 
+import re
+from typing import Final
+
 from markupsafe import Markup
+
+NAMED_JOB: Final = re.compile(r"\bjob ([0-9]{1,18})\b")
 
 
 def mark(path: str, label: object) -> str:
@@ -14,6 +19,11 @@ def mark(path: str, label: object) -> str:
 def job(job_id: int) -> str:
     """Return a job's ID as a link to its page."""
     return mark(f"/jobs/{job_id}", job_id)
+
+
+def named_jobs(text: str) -> str:
+    """Link each "job 7" in a text of the database."""
+    return NAMED_JOB.sub(lambda found: mark(f"/jobs/{found[1]}", found[0]), text)
 
 
 def linked(text: str, root: str) -> Markup:

@@ -22,8 +22,11 @@ SEARCH_ROWS: Final = 20
 JOB_ROWS: Final = 100  # the most recipients that a mail can have
 REFRESH_SECONDS: Final = 0.5  # a page whose mails took longer does not refresh itself
 QUEUE_SECONDS: Final = 0.2  # for the search of waiting mail, which has no index
-# to=ADDRESS, Name <ADDRESS>, or an address alone
-ADDRESS: Final = re.compile(r"(?:to\s*=\s*|[^<>=]*<)?([^\s<>@]+@[^\s<>@]+)>?")
+# to=ADDRESS, Name <ADDRESS>, a mailto link, or an address alone; also in brackets or quotes, and before punctuation
+ADDRESS: Final = re.compile(
+    r"""(?:to\s*=\s*|[^<>=]*<|[(\["'](?=.*[)\]"'][.,;:!?]*$))?(?i:mailto:)?"""
+    r"""([^\s<>@]+@(?:\[[^\s<>@]+\]|[^\s<>@?]*[^\s<>@?.,;:!)\]"']))(?:\?[^\s<>]+)?[>)\]"'.,;:!?]*"""
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,6 +47,7 @@ _pages.filters |= {
     "indent_json": formats.indent_json,
     "keep_end": formats.keep_end,
     "linked": links.linked,
+    "named_jobs": links.named_jobs,
     "number": formats.number,
     "plural": formats.plural,
     "process": process,

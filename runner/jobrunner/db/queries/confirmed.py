@@ -117,3 +117,8 @@ def running_note(run: Run, job_ids: Sequence[int], *, is_over: bool) -> list[str
         if count
         else []
     )
+
+
+def server_time() -> Call[str]:
+    """Return the database's time, to tell later what has happened since a confirmation."""
+    return Call("select to_jsonb(clock_timestamp()) #>> '{}'", value)
