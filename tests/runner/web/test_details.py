@@ -39,7 +39,7 @@ def test_duration_of_a_cancelled_job_ends_with_its_death(admin, conn):
     conn.execute("update mdm.aa_job_step set saved_at = (select claimed_at + interval '7 s' from mdm.aa_job)")
     call(conn, "stop_job", job_id=job_id)
     for path in ("/jobs", f"/jobs/{job_id}"):
-        assert re.search(r" 7(\.0+)? ?s ", admin.text(path))
+        assert re.search(r" 7(\.0+)? ?s\b", admin.text(path))
 
 
 def test_job_links_to_the_holder_of_its_lock_key(admin, conn):
@@ -86,7 +86,8 @@ def test_pause_of_a_kind_is_extended_with_its_reason(admin, conn):
 
 def test_refusals_name_no_sql_function(admin, conn):
     kind = make_kind(conn, "export")
-    call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind=kind, overlap=False)
+    call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind=kind)
+    call(conn, "alter_schedule", name="nightly", settings={"overlap": False})
     first, second = (admin.form("/act/run-schedule?schedule=nightly") for _ in range(2))
     admin.post("/act/run-schedule", **first)
     assert "Wait for it, or cancel it." in admin.post("/act/run-schedule", **second).text

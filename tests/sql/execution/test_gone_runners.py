@@ -96,12 +96,13 @@ def test_disconnected_runner_is_shown_alike_everywhere_and_has_time_to_reconnect
     call(conn, "announce_runner", runner_id="witness", kinds=[make_kind(conn, "other")])
     let_time_pass(conn, 20, reporting="witness")
     assert alive() == {True}, "it is slow, but connected"
-    announce(runner, "victim")
+    call(runner, "announce_runner", runner_id="victim", kinds=[KIND])
     disconnect(conn, runner)
     assert alive() == {True}, "it may be reconnecting"
     let_time_pass(conn, 16, reporting="witness")
     assert alive() == {False}
-    register(connect(role="mdm_worker"), "victim")
+    returned = register(connect(role="mdm_worker"), "victim")
+    call(returned, "announce_runner", runner_id="victim", kinds=[KIND])
     assert alive() == {True}
 
 
@@ -246,7 +247,9 @@ def test_explain_foresees_when_a_job_is_recovered(conn, runner, settings, parame
     report(runner, "victim", **options)
     disconnect(conn, runner)
     [reason] = call(conn, "explain_job", job_id=job_id)
-    assert "that runner is disconnected, and the job returns within about" in reason["detail"]
+    is_last = parameters.get("max_attempts") == 1
+    fate = "will move to the dead letter queue, with no attempt left," if is_last else "returns"
+    assert f"that runner is disconnected, and the job {fate} within about" in reason["detail"]
     wait = reason["until"] - job(conn, job_id)["claimed_at"]
     assert timedelta(seconds=seconds) <= wait < timedelta(seconds=seconds + 15)
     assert recover_after(conn, seconds - 15) == {}

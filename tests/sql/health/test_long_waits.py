@@ -237,6 +237,12 @@ def head_behind_a_signal(conn, tenant):
     return {"lock_key": "k"}, f"job {head} must finish first, and its wait 'first' needs the signal 'go'"
 
 
+def head_whose_wait_has_ended(conn, tenant):
+    head = waiting_head(conn, tenant, {"signal": "go"})
+    conn.execute("update mdm.aa_job_wait set deadline = now()")
+    return {"lock_key": "k"}, f"job {head} must finish first, but wait 'first' has ended"
+
+
 def sleeping_head(conn, tenant):
     head = waiting_head(conn, tenant, {"sleep": "1 day"})
     return {"lock_key": "k"}, f"job {head} must finish first, and the sleep 'first' ends at"
@@ -303,6 +309,7 @@ WAYS = {
     locked_rows: "row locked",
     locked_table: "table locked",
     read_only_database: "read only",
+    head_whose_wait_has_ended: "wait ended",
 }
 WITHOUT_A_CLAIM = (
     isolating_runner,
