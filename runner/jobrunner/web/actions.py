@@ -30,7 +30,7 @@ SCHEDULE_RESULTS: Final = {
 }
 RUN_REFUSALS: Final = frozendict(
     MJ003="Schedule {name} cannot run, because its kind is disabled. Ask an administrator to enable the kind.",
-    MJ004="The last job of schedule {name} has not ended, and runs may not overlap. Wait for it, or cancel it.",
+    MJ004="The last job of schedule {name} has not finished, and runs may not overlap. Wait for it, or cancel it.",
 )
 
 
