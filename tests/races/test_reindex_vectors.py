@@ -120,3 +120,14 @@ def test_reindex_waits_only_once_for_a_stalled_one(conn, other, session, two_rei
     while not running.done():
         assert not is_blocked(conn, pid)
     assert result(running) == [1, 1, 1, 1]
+
+
+def test_stalled_reindex_does_not_fail_another_with_a_short_statement_timeout(other, session, two_reindexes):
+    stalled, quick = two_reindexes
+    chunk(other, stalled, 1)
+    worker = session()
+    worker.execute("set statement_timeout = '2s'")
+    worker.execute("set lock_timeout = '7s'")
+    with worker.transaction():
+        assert [chunk(worker, quick, 1)["rows_changed"] for _ in range(4)] == [1, 1, 1, 1]
+        assert value(worker, "show lock_timeout") == "7s"

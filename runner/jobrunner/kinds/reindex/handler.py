@@ -37,7 +37,7 @@ def reindex(job: Job, ctx: Context) -> None:
             return
         ended = monotonic()
         if done.blocked_by is None:
-            size.adjust(ended - began)
+            size.adjust(ended - began - done.wait_seconds)
             stuck_since = None
         else:
             stuck_since = ended if stuck_since is None or done.rows_rebuilt else stuck_since

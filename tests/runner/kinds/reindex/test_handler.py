@@ -17,7 +17,9 @@ from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.errors import Cancelled, PermanentError, Snooze
 from jobrunner.job import Job
 from jobrunner.kinds import HANDLERS
+from jobrunner.kinds.reindex.db import reindex_chunk
 from jobrunner.kinds.reindex.handler import CHUNK_SECONDS, FIRST_ROWS, reindex
+from sessions import background, result, wait_until_blocked
 
 Connect = Callable[..., Connection]
 
@@ -222,3 +224,23 @@ def test_time_of_a_deferred_trigger_makes_chunks_small(conn, worker, tenant, man
     finally:
         conn.execute("drop function public.dawdle cascade")
     assert FIRST_ROWS < progress(conn, running.id)["rows_rebuilt"] <= 1.5 * FIRST_ROWS
+
+
+def test_wait_for_a_turn_does_not_make_chunks_small(conn, connect, worker, tenant, many, monkeypatch):
+    """The handler's clock advances only by the wait, so a busy machine does not change the size."""
+    running = enqueued(conn, tenant)
+    for _ in range(4):  # the first chunks of an installation create the turns
+        assert not reindex_chunk(worker, running, 1).is_last
+    holder = connect(autocommit=False)
+    holder.execute("select from mdm.aa_cleanup_position for update")
+    clock = iter([0.0, 2 * CHUNK_SECONDS, 0.0, 0.0])
+    monkeypatch.setattr(sys.modules[reindex.__module__], "monotonic", lambda: next(clock))
+    ctx = LentContext(worker, running)
+    ctx.after_chunk = lambda chunks: setattr(ctx, "cancelled", chunks == 2)
+    work = background(lambda: reindex(running, ctx))
+    wait_until_blocked(conn, worker, work)
+    holder.execute("select pg_sleep(%s)", (2 * CHUNK_SECONDS,))
+    holder.rollback()
+    with pytest.raises(Cancelled):
+        result(work)
+    assert progress(conn, running.id)["rows_rebuilt"] == 4 + FIRST_ROWS + 2 * FIRST_ROWS
