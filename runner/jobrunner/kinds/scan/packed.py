@@ -22,6 +22,15 @@ class Member(NamedTuple):
     info: ZipInfo
     start: int
 
+    @classmethod
+    def stored(cls, file: IO[bytes], start: int, size_bytes: int) -> Member:
+        """Make a member of a part of any file."""
+        info = ZipInfo("part")
+        info.compress_size = size_bytes
+        info.file_size = size_bytes
+        info.CRC = 0  # clamd does not check it
+        return cls(file, info, start)
+
     @property
     def name(self) -> bytes:
         """Its name in the directory. Those in local headers can overlap, and add up to far more than the file."""

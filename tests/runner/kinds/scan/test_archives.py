@@ -9,20 +9,15 @@ from unittest.mock import patch
 
 import pytest
 
-from devkit.demo.clamd import MARKER
+from factories.archives import HARMLESS, INFECTED, MIB, Pipe, parts_of, scan, zip64, zip64_throughout, zipped
 from factories.attachments import attach, attachment, running_clamd
 from factories.jobs import claim_one
 from handlers.context import run
 from jobrunner.errors import PermanentError
-from jobrunner.kinds.scan import archives
-from jobrunner.kinds.scan.clamd import MAX_BYTES, Clamd, ClamdSettings
 from jobrunner.kinds.scan.handler import virus_scan
 from jobrunner.kinds.scan.scanner import ScanRefused
 from servers.clamd_settings import CONFIGURATION, DEBIAN
 
-MIB = 1 << 20
-INFECTED = b"some words " * 50 + MARKER
-HARMLESS = b"some words " * 50
 slow = pytest.mark.slow
 
 
@@ -30,37 +25,6 @@ slow = pytest.mark.slow
 def clamd():
     with running_clamd(**DEBIAN | CONFIGURATION) as path:
         yield path
-
-
-def scan(clamd, content, piece_bytes=MIB, **settings):
-    pieces = (content[start : start + piece_bytes] for start in range(0, len(content), piece_bytes))
-    found = Clamd(ClamdSettings(str(clamd), skip_probes=True, **settings)).scan(pieces, len(content))
-    return found and found.removesuffix(".UNOFFICIAL")
-
-
-class Pipe(io.BytesIO):
-    """A writer cannot go back in it, and so puts each member's sizes behind its data."""
-
-    def seek(self, *arguments):
-        raise OSError
-
-
-def zipped(*members, method=zipfile.ZIP_DEFLATED, zip64=False, file=io.BytesIO):
-    packed = file()
-    with zipfile.ZipFile(packed, "w", method) as archive:
-        for number, member in enumerate(members):
-            with archive.open(str(number), "w", force_zip64=zip64) as opened:
-                opened.write(member)
-    return packed.getvalue()
-
-
-def zip64(*members, **options):
-    return zipped(*members, zip64=True, **options)
-
-
-def zip64_throughout(member):
-    with patch("zipfile.ZIP64_LIMIT", 0):
-        return zip64(member)
 
 
 def zip64_end_only(member):
@@ -83,12 +47,6 @@ def with_wrong_checksum(archive):
     changed = bytearray(archive)
     changed[changed.rindex(b"PK\1\2") + 16] ^= 1
     return bytes(changed)
-
-
-def parts_of(content, max_bytes=MAX_BYTES):
-    file = io.BytesIO()
-    file.write(content)
-    return [b"".join(part) for part in archives.skipped_parts(file, max_bytes)]
 
 
 FORMS = {
@@ -156,8 +114,10 @@ def test_archive_that_zipfile_rejects_is_refused_only_if_clamd_cannot_read_it(cl
     padding = bytes(100_000)
     assert scan(clamd, zipped(HARMLESS) + padding) is None
     assert scan(clamd, zipped(INFECTED) + padding) == "Test.Marker"
+    assert scan(clamd, zip64(INFECTED) + padding) == "Test.Marker"
+    assert scan(clamd, zipped(HARMLESS).replace(b"PK\1\2", b"lost")) is None
     with pytest.raises(ScanRefused, match="damaged"):
-        scan(clamd, zip64(INFECTED) + padding)
+        scan(clamd, zip64(INFECTED).replace(b"PK\1\2", b"lost"))
 
 
 def test_version_45_alone_needs_no_second_scan(clamd):
