@@ -47,6 +47,14 @@ groups:
           summary: '{{ $value }} runners cannot get connections.'
           runbook: 'Raise the connection limit of their login or the server, or lower --concurrency.'
 
+      - alert: RunnerStalled
+        expr: max by (database) (mdm_jobs_warning_stalled_runner) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} runners cannot record outcomes.'
+          runbook: 'jobrunner status names them; see docs/operate/alerts.md#runnerstalled before a restart.'
+
       - alert: ScheduleStalled
         expr: >-
           max by (database, kind) (mdm_jobs_warning_skipping_schedule) > 0

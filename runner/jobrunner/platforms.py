@@ -11,6 +11,7 @@ import os
 import select
 import signal
 import socket
+import stat
 import sys
 import threading
 from collections.abc import Callable, Collection, Coroutine, Iterator
@@ -89,6 +90,16 @@ def wait_for_hangups(outputs: Collection[int], seconds: float | None, interrupt:
         if interrupt is not None:
             poll.register(interrupt, select.POLLIN)
         return {each for each, _ in poll.poll(None if seconds is None else 1000 * seconds)}
+
+
+def reopen_without_waiting(output: int) -> int | None:
+    """On Linux, return a second descriptor for a pipe or terminal, whose writes never wait. It takes permission."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            is_terminal = os.isatty(output) and not os.ttyname(output).endswith("ptmx")  # that would open a new one
+            if is_terminal or stat.S_ISFIFO(os.fstat(output).st_mode):
+                return os.open(f"/proc/self/fd/{output}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
+    return None
 
 
 def unix_socket() -> socket.socket:

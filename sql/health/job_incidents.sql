@@ -36,6 +36,8 @@ begin
       union all
       select c.* from mdm._check_connections() c
       union all
+      select c.* from mdm._check_stalled_runners() c
+      union all
       select c.*
       from active k
       cross join lateral mdm._check_no_runner(k.kind) c

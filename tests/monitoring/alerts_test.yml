@@ -336,6 +336,8 @@ tests:
         values: '_ 3x5'
       - series: 'mdm_jobs_warning_copied_database{kind="", tenant="", instance="a"}'
         values: '_ 1x5'
+      - series: 'mdm_jobs_warning_stalled_runner{kind="", tenant="", instance="a"}'
+        values: '_ 2x5'
       - series: 'mdm_jobs_warning_no_connections{kind="", tenant="", instance="a"}'
         values: '_ 2x5'
       - series: 'mdm_jobs_warning_skipping_schedule{kind="poll", tenant="", instance="a"}'
@@ -362,6 +364,13 @@ tests:
             exp_annotations:
               summary: '2 runners cannot get connections.'
               runbook: 'Raise the connection limit of their login or the server, or lower --concurrency.'
+      - eval_time: 2m
+        alertname: RunnerStalled
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: '2 runners cannot record outcomes.'
+              runbook: 'jobrunner status names them; see docs/operate/alerts.md#runnerstalled before a restart.'
       - eval_time: 2m
         alertname: ScheduleStalled
         exp_alerts:

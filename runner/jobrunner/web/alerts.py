@@ -64,7 +64,7 @@ def _button(check: Any) -> tuple[str, str]:
     match check.cause or check.item:
         case "vanished runner":
             return "Recover", "/runners"
-        case "no connections" | "stuck handler" | "workers busy":
+        case "no connections" | "stalled runner" | "stuck handler" | "workers busy":
             return "Show runners", "/runners"
         case "limit reached" | "rate limited" | "held deliveries" | "paced deliveries" if check.tenant_id:
             return "Show limits", link("/jobs", tenant=check.tenant_id, job_kind=name, status="pending")

@@ -4,6 +4,7 @@ import errno
 import io
 import logging
 import os
+import stat
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -11,8 +12,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
+from jobrunner.cli.run.stalled_reader import PatientWriter
+from jobrunner.launcher import is_whole_program
 from jobrunner.logs import event
-from jobrunner.platforms import CAN_WATCH_READERS, wait_for_hangups
+from jobrunner.platforms import CAN_WATCH_READERS, IS_UNIX, wait_for_hangups
 
 STREAMS: Final = {1: "stdout", 2: "stderr"}
 NO_READER: Final = (errno.EPIPE, errno.ECONNRESET, errno.EIO)  # of a pipe, a socket and a terminal
@@ -49,14 +52,25 @@ def _set_line_buffering(streams: list[io.TextIOWrapper], *, enabled: bool) -> No
 
 @contextmanager
 def _failed_writes_dropped() -> Iterator[None]:
-    """Keep `print` from raising when the reader has gone. It may come before `_readers_watched` has noticed."""
-    with ExitStack() as stack:
-        for stream in (sys.__stdout__, sys.__stderr__):
+    """Keep `print` from hanging when the reader has stalled, and from raising when it has gone.
+
+    That may come before `_readers_watched` has noticed. The command stays protected until its exit.
+    """
+    with ExitStack() as restore, ExitStack() as reports:
+        for name, stream in (("stdout", sys.__stdout__), ("stderr", sys.__stderr__)):
             buffer = getattr(stream, "buffer", None)
             file = getattr(buffer, "raw", buffer)  # PYTHONUNBUFFERED leaves out the buffer
             if isinstance(file, io.FileIO) and "write" not in vars(file):
-                vars(file)["write"] = partial(_write_or_drop, file.write)
-                stack.callback(vars(file).pop, "write")
+                write: Callable[[Any], int] = file.write
+                if IS_UNIX and not file.closed and not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+                    writer = PatientWriter(file, name)
+                    write = writer.write
+                    restore.callback(writer.close)
+                    reports.callback(writer.report)
+                vars(file)["write"] = partial(_write_or_drop, write)
+                restore.callback(vars(file).pop, "write")
+        if is_whole_program():
+            restore.pop_all()
         yield
 
 

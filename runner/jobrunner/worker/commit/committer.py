@@ -55,6 +55,7 @@ class Committer(Service):
         """`on_progress` is called when `backlog` has shrunk."""
         super().__init__("committer", runtime.config, runtime.outages)
         self._runtime = runtime
+        self._step: object = None
         self._on_progress = on_progress
         self._longest_run_seconds = longest_run_seconds
         self._alone = LoneCommits(runtime, completer, on_progress)
@@ -77,6 +78,11 @@ class Committer(Service):
         """Whether no job waits for its commit."""
         return self._inbox.empty() and not self._grouped and self._alone.is_idle
 
+    @property
+    def steps(self) -> list[Hashable]:
+        """What is under way and should be brief, for StallWatch. A lone commit may wait for locks, and take long."""
+        return [self._step, *self._alone.reporting]
+
     def submit(self, job: Uncommitted) -> None:
         """Take over a job whose handler has returned, or waits."""
         waits = job.outcome.waits
@@ -93,6 +99,7 @@ class Committer(Service):
 
     def turn(self) -> None:
         """Commit one group. An outage ends the turn, and the group stays for the next."""
+        self._step = None
         if not self._groups:
             self._collect()
             return
@@ -177,6 +184,7 @@ class Committer(Service):
     def _try(self, group: Group) -> Committed | CommitFailure:
         idle_seconds = self._runtime.kinds[group[0].lease.row.job_kind].stale_ttl_seconds
         self.session.connection()
+        self._step = object()
         began = monotonic()
         self.session.begin(idle_seconds, is_shared=len(group) > 1)
         round_trip_seconds = monotonic() - began
