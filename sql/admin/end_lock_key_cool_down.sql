@@ -17,7 +17,12 @@ begin
     raise exception using errcode = 'MJ005', message = 'the lock key is empty or NULL',
       hint = 'Pass a lock_key from mdm.v_job_cool_down. To end other cool-downs, use mdm.end_cool_down.';
   end if;
-  return mdm._end_cool_downs(p_name, p_tenant_id, null, p_lock_key, p_actor_principal_id);
+  -- A masked key ends with the ID of a job that has it.
+  return mdm._end_cool_downs(p_name, p_tenant_id, null, coalesce((
+    select j.lock_key
+    from mdm.aa_job j
+    where j.id = substring(p_lock_key from '[[]redacted[]].* #([0-9]{1,18})$')::bigint), p_lock_key),
+    p_actor_principal_id);
 end
 $$;
 

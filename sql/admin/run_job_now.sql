@@ -27,7 +27,8 @@ begin
     perform mdm._close_waits(array[p_job_id]);
   elsif v_wait.wait_no > 0 then
     raise exception using errcode = 'MJ004',
-      message = format('job %s is waiting for jobs or a signal, in wait %L', p_job_id, v_wait.name),
+      message = format('job %s is waiting for jobs or a signal, in wait %L', p_job_id,
+        mdm._shown_name(p_job_id, v_wait.name)),
       hint = format('See mdm.explain_job(%s). Send the signal, or cancel those jobs.', p_job_id);
   end if;
   -- at infinity it is due, and waits for a lock key or a concurrency limit

@@ -268,3 +268,36 @@ begin
   return overlay(v_text placing v_span from lower(v_secret));
 end
 $$;
+
+-- Returns the strings in the same order, with "[redacted]" for each of the secret values.
+-- Masking has a fixed cost, so the strings go together, with chr(2) between them. After a shortened value the rest of
+-- the text is masked, including the separators. The next round therefore begins with the string after that value.
+create or replace function mdm._mask_strings(p_strings text[], p_values text[])
+returns setof text
+language plpgsql
+stable
+parallel safe
+as $$
+declare
+  c_most_together constant int := 200;
+  c_strings constant text[] := array(select replace(s.text, chr(2), chr(3)) from unnest(p_strings) s (text));
+  c_values constant text[] := array(select replace(v.text, chr(2), chr(3)) from unnest(p_values) v (text));
+  v_together int := c_most_together;
+  v_next int := 1;
+  v_masked text[];
+begin
+  while v_next <= cardinality(c_strings) loop
+    v_masked := string_to_array(
+      mdm._mask_values(array_to_string(c_strings[v_next:v_next + v_together - 1], chr(2)), c_values, false), chr(2));
+    return query
+      select case
+        when m.text = m.plain then m.original
+        else regexp_replace(m.text, chr(1) || '+', '[redacted]', 'g')
+      end
+      from unnest(v_masked, c_strings[v_next:v_next + cardinality(v_masked) - 1],
+        p_strings[v_next:v_next + cardinality(v_masked) - 1]) m (text, plain, original);
+    v_next := v_next + cardinality(v_masked);
+    v_together := least(2 * cardinality(v_masked), c_most_together);
+  end loop;
+end
+$$;

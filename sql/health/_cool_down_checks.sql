@@ -26,7 +26,7 @@ parallel safe
 as $$
 declare
   c_owner constant text := mdm._owner_in_name(p_cool_down.limit_name);
-  c_lock_key constant text := mdm._key_in_name(p_cool_down.limit_name);
+  c_lock_key constant text := mdm._shown_key(p_cool_down.job_id, mdm._key_in_name(p_cool_down.limit_name));
 begin
   return concat(
     case when c_owner = p_kind.job_kind then 'the kind ' else 'the shared limit ' end, c_owner, ' ', p_state,

@@ -60,7 +60,9 @@ begin
       ) s (status, reason, detail, until)
       where s.status = v_job.status;
   end if;
-  for reason, detail, until in select o.reason, o.detail, o.until from mdm._obstacles(v_job) o loop
+  for reason, detail, until in
+    select o.reason, mdm._with_shown_lock_key(v_job, o.detail), o.until from mdm._obstacles(v_job) o
+  loop
     v_is_blocked := v_is_blocked or reason in ('lock key blocked', 'waits for an older job');
     v_is_behind := v_is_behind or reason = 'behind others';
     return next;

@@ -7,6 +7,7 @@ parallel safe
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
+set enable_bitmapscan = off
 set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
@@ -15,9 +16,9 @@ declare
 begin
   perform mdm.require_isolation();
   return (
-    select to_jsonb(d) || jsonb_build_object(
+    select to_jsonb(d) - 'wait_no' || jsonb_build_object(
       'children', c.children, 'children_ended', c.ended, 'estimated', w.size > c_sample)
-    from mdm.job_wait(p_job_id) d
+    from mdm._open_wait(p_job_id) d
     cross join lateral (
       select o.wait_no, o.size, least(o.size, c_sample) as sampled
       from mdm.aa_job_wait o

@@ -1,4 +1,4 @@
--- Cheap enough for each job of a list, unlike explain_job and job_workflow.
+-- Much cheaper than explain_job and job_workflow.
 create or replace function mdm.job_wait(p_job_id bigint)
 returns table (name text, waits_for text, deadline timestamptz)
 language plpgsql
@@ -14,19 +14,8 @@ as $$
 begin
   perform mdm.require_isolation();
   return query
-    select w.name,
-      case
-        when w.wait_no = 0 then 'batch'
-        when mdm._needs_signal(p_job_id) then 'signal'
-        when w.size = 1 and mdm._is_sleep(w) then 'sleep'
-        else 'jobs'
-      end,
-      w.deadline
-    from mdm.aa_job_wait w
-    where w.job_id = p_job_id
-      and w.state = 'open'
-      and not mdm._is_decided(w)
-      and exists (select from mdm.aa_job j where j.id = p_job_id);
+    select mdm._shown_name(p_job_id, w.name, w.wait_no::text), w.waits_for, w.deadline
+    from mdm._open_wait(p_job_id) w;
 end
 $$;
 

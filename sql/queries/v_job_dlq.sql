@@ -2,7 +2,8 @@
 create or replace view mdm.v_job_dlq with (security_barrier = true) as
 select j.id, j.job_kind, j.tenant_id, j.attempts, j.max_attempts, j.completed_at, j.last_error,
   mdm._redact(j.payload, coalesce(k.redact, '{}'), 0) as payload,
-  j.priority, j.idempotency_key, mdm._redact(j.context, coalesce(k.redact, '{}'), 0) as context,
+  j.priority, case when j.idempotency_key is not null then mdm.show_key(j.id, j.idempotency_key) end as idempotency_key,
+  mdm._redact(j.context, coalesce(k.redact, '{}'), 0) as context,
   j.claimed_by, j.recoveries, j.created_at,
   (select t.name from mdm.aa_tenant t where t.id = j.tenant_id) as tenant_name,
   (select v.task from mdm.v_job v where v.job_id = j.id) as task
@@ -23,7 +24,7 @@ comment on column mdm.v_job_dlq.completed_at is 'When the job entered the dead l
 comment on column mdm.v_job_dlq.last_error is 'Error of the last attempt.';
 comment on column mdm.v_job_dlq.payload is 'Job arguments, redacted according to the kind''s redact setting.';
 comment on column mdm.v_job_dlq.priority is 'Priority; lower values run first.';
-comment on column mdm.v_job_dlq.idempotency_key is 'Idempotency key given at enqueue.';
+comment on column mdm.v_job_dlq.idempotency_key is 'Idempotency key given at enqueue, without redacted values.';
 comment on column mdm.v_job_dlq.context is 'Trace context of the producer.';
 comment on column mdm.v_job_dlq.claimed_by is 'Worker of the last attempt.';
 comment on column mdm.v_job_dlq.recoveries is 'Number of times the job was recovered from an unresponsive worker.';

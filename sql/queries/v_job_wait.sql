@@ -1,14 +1,14 @@
--- The join applies the reader's tenants, because the table of waits has no policy.
+-- show_wait_names applies the reader's tenants, because the table of waits has no policy.
 create or replace view mdm.v_job_wait with (security_barrier) as
-select w.job_id, w.name, w.until, w.state, w.size, w.opened_at, w.deadline, w.closed_at
-from mdm.aa_job_wait w
-join mdm.aa_job j on j.id = w.job_id
-where mdm.require_isolation()
-  and w.wait_no > 0;
+select o.job_id, n.name, w.until, w.state, w.size, w.opened_at, w.deadline, w.closed_at
+from (select distinct a.job_id from mdm.aa_job_wait a where a.wait_no > 0) o
+cross join lateral mdm.show_wait_names(o.job_id) n
+cross join lateral (select a.* from mdm.aa_job_wait a where (a.job_id, a.wait_no) = (o.job_id, n.wait_no) offset 0) w
+where mdm.require_isolation();
 
 comment on view mdm.v_job_wait is 'The waits and sleeps of workflows, without their results. Filter it by job_id.';
 comment on column mdm.v_job_wait.job_id is 'The job that waits.';
-comment on column mdm.v_job_wait.name is 'The name that the handler gave the wait.';
+comment on column mdm.v_job_wait.name is 'The name that the handler gave the wait, without redacted values.';
 comment on column mdm.v_job_wait.until is 'What ends it: all its items, the first, or all or the first failure.';
 comment on column mdm.v_job_wait.state is
   'open, closed, or reset by a cancellation or replay. After its deadline, it stays open until a runner closes it.';

@@ -12,10 +12,11 @@ set plan_cache_mode = force_generic_plan
 set jit = off
 as $$
 declare
+  c_key constant text := coalesce((select i.signal from mdm._signal_items(p_job_id, p_key) i), p_key);
   v_tenant_id uuid;
 begin
   perform mdm.require_isolation();
-  select j.id, j.tenant_id, mdm._takes_correction(j, p_key),
+  select j.id, j.tenant_id, mdm._takes_correction(j, c_key),
     mdm._redact(s.value, (select k.redact from mdm.aa_job_kind k where k.job_kind = j.job_kind), 0)
   into job_id, v_tenant_id, is_reached, value
   from mdm.aa_job j
@@ -25,7 +26,7 @@ begin
     from mdm._item_states(j.id, w.wait_no) i
     where w.wait_no > 0
     offset 0) s
-  where j.id = p_job_id and s.signal = p_key and s.status = 'done'
+  where j.id = p_job_id and s.signal = c_key and s.status = 'done'
   order by w.wait_no desc
   limit 1;
   if not found then
@@ -33,10 +34,10 @@ begin
   end if;
   return next;
   return query
-    select o.id, (select mdm._takes_correction(j, p_key) from mdm.aa_job j where j.id = o.id), null::jsonb
+    select o.id, (select mdm._takes_correction(j, c_key) from mdm.aa_job j where j.id = o.id), null::jsonb
     from (
       select j.id
-      from mdm._signal_holders(p_key, v_tenant_id) h (id)
+      from mdm._signal_holders(c_key, v_tenant_id) h (id)
       cross join lateral (select a.id, a.status from mdm.aa_job a where a.id = h.id offset 0) j
       where j.id <> p_job_id
       order by j.status = 'done', j.id
@@ -47,4 +48,4 @@ $$;
 comment on function mdm.explain_correction(bigint, text, int) is
   'Returns this job with the redacted value of a signal that it has received, followed by other jobs that have waited '
   'for that signal, up to p_limit rows. is_reached says whether a correction would reach the job, now or at its '
-  'replay. Returns no rows if the job has not received the signal.';
+  'replay. Returns no rows if the job has not received the signal. p_key may be as job_workflow shows it.';

@@ -21,5 +21,5 @@ $$;
 comment on function mdm.send_signal(text, jsonb, uuid, interval, uuid) is
   'Sends a signal in the caller''s transaction to the jobs of a tenant that wait for its key, or will within p_keep '
   '(30 days by default). The first value wins: a repeat returns false. Audited as job_enqueued with the object type '
-  'signal, without the value. Errors: MJ005 the key is empty or over 255 bytes, the value over 64 KiB, or the tenant '
-  'unknown; MJ007 the login is bound to other tenants.';
+  'signal, without the value. Errors: MJ005 the key is empty, masked or over 255 bytes, the value over 64 KiB, or the '
+  'tenant unknown; MJ007 the login is bound to other tenants.';

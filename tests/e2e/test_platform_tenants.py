@@ -17,7 +17,7 @@ from runnerkit import run
 # :job stands for each of Süd's jobs in turn.
 AIMED = {
     ":job": """get_job get_job_wait show_job explain_job job_timeline job_batch job_workflow job_wait find_entries
-        cancel_job stop_job discard_job replay_job retry_job run_job_now""",
+        cancel_job stop_job discard_job replay_job retry_job run_job_now signal_job job_waits_for show_wait_names""",
     ":job, :lease": "release_job yield_job run_sql_job_step",
     ":job, :lease, 'no'": "fail_job",
     ":tenant": "request_reindex get_app_schedules list_imports",
@@ -35,6 +35,7 @@ AIMED = {
     "'awaited', '1', :tenant": "send_signal",
     """'sent', '1', :filter || '{"replace": true}'""": "put_signal",
     "'sent', :tenant": "get_signal",
+    ":job, 'pending'": "show_key",
     "'awaited', :filter": "find_signal_waiters",
     "'value', 'new', '1 day', false, :tenant": "put_value",
     "'parts', 'new', 'new', 2, '1 day', :tenant": "add_value_part",

@@ -5,6 +5,13 @@ from typing import Final
 
 REDACTED: Final = "[redacted]"
 DISTINCT_LENGTH: Final = 4  # a shorter value is likely to occur inside other words
+QUOTED_CHARACTERS: Final = 500
+
+
+def whole_or_nothing(name: object) -> str:
+    """Quote a name for an error. It is never cut, because what a cut leaves of a secret would not be recognized."""
+    quoted = repr(name)
+    return quoted if len(quoted) <= QUOTED_CHARACTERS else "(too long to show)"
 
 
 def secret_pattern(value: str) -> str:

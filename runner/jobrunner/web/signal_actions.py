@@ -9,6 +9,7 @@ from jobrunner.db.queries import dashboard, operator
 from jobrunner.db.queries.effects import name_jobs
 from jobrunner.errors import UsageError
 from jobrunner.formatting import signal_value
+from jobrunner.util.redaction import REDACTED
 from jobrunner.web import links, side_effects
 from jobrunner.web.formats import plural
 from jobrunner.web.forms import Fields, Mistake, Preview, cause_of, sentence
@@ -67,6 +68,9 @@ def correct(login: Login, verb: str, fields: Fields, shown: Any) -> str:
 def _send(login: Login, fields: Fields, **options: Any) -> bool:
     try:
         text = signal_value(fields.get("value", ""))
+        if REDACTED in fields["signal"]:
+            by_job: dict[str, Any] = {"key": fields["signal"], "replace": options.get("replace")}
+            return bool(login.act(operator.signal_job(int(fields["job_id"]), json_text=text, **by_job))["sent"])
         return login.act(operator.send_signal(key=fields["signal"], json_text=text, actor_principal_id=None, **options))
     except (UsageError, psycopg.Error) as error:
         raise Mistake({"value": cause_of(error)}, ["value"]) from error
@@ -85,6 +89,8 @@ def _waiting_job(login: Login, fields: Fields) -> Any:
 def _waiters(login: Login, fields: Fields, job: Any) -> list[int]:
     if "find_signal_waiters" not in login.who.may:
         return []
+    if REDACTED in fields["signal"]:
+        return list(login.ask(operator.signal_job(job.job_id, key=fields["signal"], dry_run=True))["waiting"])
     return login.ask(operator.find_signal_waiters(key=fields["signal"], tenant_id=job.tenant_id)) or []
 
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from factories import waits
-from factories.jobs import call, claim_one, enqueue, job, make_kind, value
+from factories.jobs import call, claim_one, enqueue, fail, job, make_kind, value
 from runnerkit import drain
 
 KIND = "signup"
@@ -79,3 +79,12 @@ def test_values_from_steps_children_and_signals_are_redacted_in_errors_and_progr
     call(conn, "fail_job", **lease, error=text)
     [shown] = call(monitor, "show_job", job_id=parent["id"])
     assert (shown["last_error"], shown["progress"]) == (hidden, {"done": 1, "note": hidden})
+
+
+def test_input_that_pydantic_has_shortened_is_dropped(conn):
+    make_kind(conn, "login", redact=["password"])
+    enqueue(conn, "login", {"password": "correct-horse-battery-staple-4711"})
+    claimed = claim_one(conn, "login")
+    error = "Field required [type=missing, {}input_type=dict]"
+    fail(conn, claimed, error.format("input_value={'host': 'mail.example.or...se-battery-staple-4711'}, "))
+    assert job(conn, claimed["id"])["last_error"] == error.format("")
