@@ -140,7 +140,7 @@ class Database:
         run = current_run()
         if run is None or not run.follows_message:
             return values
-        return [each for each in values if _is_chord_of_old_sender(each) or run.may_use(each.tenant_id)]
+        return [each for each in values if _is_old_chord(each) or run.may_use(each.tenant_id)]
 
     def delete(self, names: Sequence[str], tenant_id: str | None) -> None:
         """Delete a tenant's values with their parts."""
@@ -228,10 +228,9 @@ def new_value(name: str, content: bytes, seconds: float | None, *, is_final: boo
     return {"name": name, "value": b64encode(content).decode(), "seconds": seconds, "is_final": is_final}
 
 
-def _is_chord_of_old_sender(value: Value) -> bool:
-    """A sender of version 0.4.0 stores a chord's size and shape without a tenant, and members once added to that."""
-    is_chord = value.name.startswith(("chord-unlock-", "celery-taskset-meta-"))
-    return is_chord and value.tenant_id is None and (value.is_old or not value.part_count)
+def _is_old_chord(value: Value) -> bool:
+    """Before 0.5.0, a chord's size, shape and members were stored without a tenant."""
+    return value.is_old and value.tenant_id is None and value.name.startswith(("chord-unlock-", "celery-taskset-meta-"))
 
 
 def _value_of(row: Mapping[str, Any]) -> Value:
