@@ -54,14 +54,14 @@ returns text
 language plpgsql
 as $$
 declare
-  c_runner_ids constant text[] := array(select j.claimed_by from mdm.aa_job j where j.id = any (p_job_ids));
-  c_surviving constant int := coalesce(cardinality(mdm._array_except(p_job_ids, mdm._jobs_dying_in_recovery(array(
-    select j.id
-    from mdm._kinds_with_claims() k
-    cross join lateral mdm._claimed_jobs(k.job_kind) j
-    where j.claimed_by = any (c_runner_ids))))), 0);
+  c_dying_ids constant bigint[] := mdm._jobs_dying_in_recovery(array(
+    with claimed as materialized (
+      select j.id, j.claimed_by from mdm._kinds_with_claims() k cross join lateral mdm._claimed_jobs(k.job_kind) j)
+    select c.id
+    from claimed c
+    where c.claimed_by in (select o.claimed_by from claimed o where o.id = any (p_job_ids))));
 begin
-  return case c_surviving
+  return case coalesce(cardinality(mdm._array_except(p_job_ids, c_dying_ids)), 0)
     when cardinality(p_job_ids) then p_verb
     when 0 then 'will move to the dead letter queue, with no attempt left,'
     else format('%s or, with no attempt left, move to the dead letter queue', p_verb)

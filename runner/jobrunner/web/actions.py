@@ -72,13 +72,13 @@ def _preview_recovery(login: Login, verb: str, fields: Fields) -> Preview:
     facts = [(process(runner.runner_id), plural(runner.running, "job")) for runner in runners]
     runner_ids = [runner.runner_id for runner in runners]
     found = side_effects.find(login, verb, login.ask(effects.jobs_of_runners(runner_ids)))
-    shown = {"runner_ids": runner_ids, "reactions": effects.grave_effects(found)}
+    shown = {"runner_ids": runner_ids, "effects": effects.grave_effects(found)}
     return Preview(subject, shown, facts=facts, warnings=side_effects.warnings(found), is_empty=not runners)
 
 
 def _recover(login: Login, verb: str, fields: Fields, shown: Any) -> str:
     runner_ids, notes = operator.still_silent(login.ask(operator.job_runners()), shown["runner_ids"])
-    found = side_effects.find_again(login, verb, login.ask(effects.jobs_of_runners(runner_ids)), shown["reactions"])
+    found = side_effects.find_again(login, verb, login.ask(effects.jobs_of_runners(runner_ids)), shown["effects"])
     outcomes = [job.outcome for each in runner_ids for job in login.act(recover_runner(each, crashed=True))]
     pending, dead = outcomes.count("pending"), outcomes.count("dlq")
     said = [f"{plural(pending, 'job')} recovered."]

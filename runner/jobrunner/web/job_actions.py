@@ -75,7 +75,7 @@ def preview(login: Login, verb: str, fields: Fields) -> Preview:
     found = side_effects.find(login, verb, result.job_ids)
     return Preview(
         plural(len(result.job_ids), "job") + with_children(verb, _count_children(login, verb, result.job_ids)),
-        shown | {"notes": result.notes, "reactions": effects.grave_effects(found)},
+        shown | {"notes": result.notes, "effects": effects.grave_effects(found)},
         job_ids=result.job_ids,
         warnings=[*side_effects.warnings(found), *running, *_warnings(login, verb, result.job_ids)],
         notes=result.notes,
@@ -93,7 +93,7 @@ def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:
     else:
         ends = dict.fromkeys(map(int, shown["job_ids"].split()))
     warnings = _warnings(login, verb, list(ends))
-    found = side_effects.find_again(login, verb, list(ends), shown["reactions"])
+    found = side_effects.find_again(login, verb, list(ends), shown["effects"])
     if "ends" in shown:
         calls = confirmed.each_if_unchanged(read, verb, ends, _one(verb, reason, shown["miss_signal"]))
         result = _change_each(login, verb, calls, keep=True)

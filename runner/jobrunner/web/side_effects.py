@@ -1,6 +1,6 @@
 """Names the reactions, parents and batches that an action concerns, in its confirmation and in its result."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from jobrunner.db.queries import dashboard, effects
@@ -21,7 +21,7 @@ def find(login: Login, verb: str, job_ids: Sequence[int]) -> list[Effect]:
     return login.act(effects.explain_action(verb, job_ids), keep=False)  # which may take longer than `ask`
 
 
-def find_again(login: Login, verb: str, job_ids: Sequence[int], announced: Collection[str]) -> list[Effect]:
+def find_again(login: Login, verb: str, job_ids: Sequence[int], announced: Mapping[str, int]) -> list[Effect]:
     """Return the effects just before the action. Raises Mistake if its confirmation has missed a grave one."""
     found = find(login, verb, job_ids)
     if effects.has_new_effect(found, announced):

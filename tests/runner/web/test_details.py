@@ -6,7 +6,7 @@ import pytest
 
 from browser import ADMIN, Browser, confirm, href
 from factories.jobs import call, claim_one, enqueue, fail, make_kind, make_tenant, value
-from factories.waits import start_parent, stop_for_repair, wait
+from factories.waits import CHILD, resume, start_parent, stop_for_repair, wait
 from jobrunner.web.mails import ADDRESS
 
 
@@ -105,3 +105,19 @@ def test_tenants_of_one_name_differ_in_schedules(admin, conn):
     for tenant_id in tenants:
         call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind="reindex", tenant_id=tenant_id)
     assert [str(each) in admin.text("/schedules") for each in tenants] == [True, True, False]
+
+
+def test_replay_asks_again_after_each_child_that_a_colleague_discards(admin, conn):
+    wait(conn, start_parent(conn), CHILD, CHILD)
+    child_ids = [stop_for_repair(conn) for _ in range(2)]
+    for child_id in child_ids:
+        call(conn, "stop_job", job_id=child_id)
+    parent, _ = resume(conn)
+    fail(conn, parent, retryable=False)
+    path = f"/act/replay?job_id={parent['id']}"
+    for child_id in child_ids:
+        form = admin.form(path)
+        call(conn, "discard_job", job_id=child_id)
+        assert "would now have another effect" in admin.post("/act/replay", **form).text
+    assert f"children {child_ids[0]}, {child_ids[1]} no longer exist" in admin.text(path)
+    assert "1 job replayed" in confirm(admin, path)

@@ -1,6 +1,7 @@
 """What an action does beyond its own jobs, for the dashboard and the prompts of the command line."""
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from jobrunner.db.call import Call
@@ -9,10 +10,6 @@ NAMED_JOBS: Final = 5
 LINES_OF_A_REASON: Final = 3  # where each job has a text of its own
 MORE_EFFECTS: Final = (
     "Nothing was changed, because the action would now have another effect. Check it, and confirm again."
-)
-# An action is confirmed again if one of these appears after its confirmation.
-GRAVE: Final = frozendict(
-    {"reaction": "reaction", "reaction waits": "reaction", "work undone": "undone", "created anew": "anew"}
 )
 
 
@@ -23,12 +20,14 @@ class Effect(NamedTuple):
     detail: str
     on_death: str | None
     job_ids: list[int]
+    size: int  # the children that it names, or else its jobs
 
 
 def explain_action(action: str, job_ids: Sequence[int]) -> Call[list[Effect]]:
     """Return the effects of an action, except on children, which confirmations count."""
     return Call(
-        """select reason, detail, details ->> 'on_death', array_agg(job_id order by job_id)
+        """select reason, detail, details ->> 'on_death', array_agg(job_id order by job_id),
+             sum(coalesce(jsonb_array_length(details -> 'child_ids'), 1))
            from mdm.explain_action(%(action)s, %(job_ids)s::bigint[])
            where reason <> 'child'
            group by 1, 2, 3
@@ -45,14 +44,20 @@ def jobs_of_runners(runner_ids: Sequence[str]) -> Call[list[int]]:
     return Call(query, lambda rows: [job_id for (job_id,) in rows], {"runner_ids": list(runner_ids)})
 
 
-def grave_effects(effects: Iterable[Effect]) -> list[str]:
-    """Return a name for each sort of effect that a confirmation must have announced."""
-    return sorted({f"{GRAVE[each.reason]} {each.on_death or ''}" for each in effects if each.reason in GRAVE})
+def grave_effects(effects: Iterable[Effect]) -> dict[str, int]:
+    """Count the effects that a confirmation must have announced. A kind of reaction counts once."""
+    counts: Counter[str] = Counter()
+    for each in effects:
+        if each.reason in ("reaction", "reaction waits"):
+            counts[f"reaction {each.on_death}"] = 1
+        elif each.reason in ("work undone", "created anew"):
+            counts[each.reason] += each.size
+    return dict(counts)
 
 
-def has_new_effect(effects: Iterable[Effect], announced: Collection[str]) -> bool:
+def has_new_effect(effects: Iterable[Effect], announced: Mapping[str, int]) -> bool:
     """Return whether a grave effect was not announced, as when a child has been discarded since the confirmation."""
-    return any(name not in announced for name in grave_effects(effects))
+    return any(count > announced.get(name, 0) for name, count in grave_effects(effects).items())
 
 
 def happened(effects: Iterable[Effect], spared: Iterable[Effect] = ()) -> list[Effect]:
