@@ -249,6 +249,7 @@ class Bench:
         transactions: int | None = None,
         log: Path | None = None,
         mode: str = "",
+        variables: Mapping[str, int] = frozendict(),
     ) -> Turns:
         """Run a script with pgbench, for some seconds or so many times a client.
 
@@ -262,6 +263,7 @@ class Bench:
             command += ["-c", str(clients), "-M", mode or ("simple" if log or "\\gset" in script else "prepared")]
             command += ["--log", f"--log-prefix={log}"] if log else []
             command += ["-T", str(int(seconds))] if seconds else ["-t", str(transactions)]
+            command += [f"--define={name}={value}" for name, value in variables.items()]
             command += ["-R", str(rate)] if rate else []
             done = subprocess.run([*command, dsn], capture_output=True, text=True, check=False)
         if rate and not done.returncode and "actually processed: 0\n" in done.stdout:
