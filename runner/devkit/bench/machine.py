@@ -54,6 +54,12 @@ def process_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / TICKS
 
 
+def ended_children_seconds(pid: int) -> float:
+    """Seconds of CPU that the children of a process have used, as far as they have ended and been reaped."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
+    return (int(fields[13]) + int(fields[14])) / TICKS
+
+
 def precise_seconds(pid: int) -> float:
     """Like `process_seconds`, but in nanoseconds rather than ticks of 10 ms."""
     clock = ~pid << 3 | 2  # the ID that clock_getcpuclockid gives a process's CPU clock on Linux

@@ -12,9 +12,11 @@ from typing import Any, Final
 
 from cities import register
 from entity_costs import Cost, Scope, cpu_seconds, measuring
+from import_peers import LOADERS, load_second_night
 from kit import Bench
 from machine import precise_seconds
 from paces import connect, follow
+from queues import is_usable
 from tables import Connection, number_of
 
 from jobrunner.kinds.bulk_import import import_file
@@ -64,7 +66,14 @@ Load = Callable[[str, Connection, Scope, bytes], Cpu]
 def nightly(bench: Bench, rows: int) -> None:
     """Take turns with plain SQL, and report the medians of the second night."""
     loads: dict[str, Load] = {"import": partial(_import, bench), "upsert": _upsert}
-    costs = bench.alternate({name: partial(_second_night, bench, rows, load) for name, load in loads.items()})
+    loaders = [loader for loader in LOADERS if is_usable(bench, loader.peer)]
+    files = [_file(rows, has_changes=has_changes) for has_changes in (False, True)] if loaders else []
+    systems: dict[str, Callable[[], Any]] = {
+        name: partial(_second_night, bench, rows, load) for name, load in loads.items()
+    }
+    systems |= {loader.title: partial(load_second_night, bench, loader, COLUMNS, *files) for loader in loaders}
+    costs = bench.alternate(systems)
+    of_peers = {loader.title: costs.pop(loader.title) for loader in loaders}
     if len({cost.checksum for runs in costs.values() for _, cost in runs}) > 1:
         raise SystemExit("bench: the import and plain SQL have stored different entities")
     measure = f"{rows:,} articles again, {1 / CHANGED_EVERY:.0%} changed"
@@ -75,6 +84,11 @@ def nightly(bench: Bench, rows: int) -> None:
     bench.report("platform", f"{measure}: all CPU", total["import"], "s", total["upsert"], limit)
     bench.report("platform", f"{measure}: database CPU", database["import"], "s", database["upsert"], limit)
     bench.report("platform", f"{measure}: WAL", wal["import"], "kB/row", wal["upsert"], limit)
+    for name, runs in of_peers.items():
+        cpu_of_peer = [seconds for seconds, _ in runs]
+        wal_of_peer = [wal_bytes / rows / 1000 for _, wal_bytes in runs]
+        bench.report("platform", f"{measure}, {name}: all CPU", cpu_of_peer, "s", total["import"], "the import")
+        bench.report("platform", f"{measure}, {name}: WAL", wal_of_peer, "kB/row", wal["import"], "the import")
 
 
 def _second_night(bench: Bench, rows: int, load: Load) -> tuple[Cpu, Cost]:

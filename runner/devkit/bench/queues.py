@@ -26,7 +26,7 @@ START_SECONDS: Final = 30
 DRIVER_SECONDS: Final = 120
 BASIC: Final = ("plain", "tenth-fails")
 LOCK_KEYS: Final = ("distinct-lock-keys", "wait-32-lock-keys")
-TRANSACTIONAL: Final = ("write", "write-bulk", "write-bulk-1000")
+TRANSACTIONAL: Final = ("write", "write-bulk", "write-bulk-1000", "write-connection")
 ORMS: Final = ("django", "sqlalchemy")
 NODE_VERSION: Final = """
     const name = process.argv[1];
@@ -95,7 +95,7 @@ PEERS: Final = (
         single="select graphile_worker.add_job('noop', ({payload})::json)",
         driver="graphile.cjs",
         variable="BENCH_NODE",
-        workloads=(*BASIC, *LOCK_KEYS, "async", "write-separately", "wait", "idempotency-keys"),
+        workloads=(*BASIC, *LOCK_KEYS, "async", "write-separately", "write-connection", "wait", "idempotency-keys"),
     ),
     Queue(
         "pg-boss",
@@ -174,6 +174,12 @@ DBOS: Final = Queue(
 )
 # It is no queue, and only the scenario `mail` measures it.
 NODEMAILER: Final = Queue("nodemailer", left="", title="Nodemailer", driver="nodemailer.cjs", variable="BENCH_NODE")
+# Nor are these, which load the nightly file of the scenario `platform`.
+DLT: Final = Queue("dlt", left="", driver="peer_dlt.py", variable="BENCH_PYTHON", needs="psycopg2, pyarrow")
+IMPORT_EXPORT: Final = Queue(
+    "django-import-export", left="", driver="peer_import_export.py", variable="BENCH_PYTHON", needs="django, psycopg"
+)
+OTHER_TOOLS: Final = (NODEMAILER, DLT, IMPORT_EXPORT)
 NO_QUEUE: Final = Queue("no queue", "select count(*) from bench_backlog", "bench_backlog", driver="no_queue.py")
 
 
@@ -204,7 +210,7 @@ def _try_peer(bench: Bench, peer: Queue) -> bool:
     """Let a peer run one job, and print its version. If it cannot, print the reason and return False."""
     try:
         version = _installed_version(peer)
-        if peer is not NODEMAILER:
+        if peer not in OTHER_TOOLS:
             _run_one_job(bench, peer)
     except PeerError as error:
         print(f"bench: {peer.name} is left out: {error.reason}", file=sys.stderr, flush=True)
@@ -322,14 +328,14 @@ def _work(peer: Queue) -> dict[str, str]:
     return {"BENCH_WORK": json.dumps(asdict(peer.work))}
 
 
-def run_driver(peer: Queue, dsn: str, *arguments: str, **variables: str) -> str:
+def run_driver(peer: Queue, dsn: str, *arguments: str, seconds: float = DRIVER_SECONDS, **variables: str) -> str:
     """Run a command of a peer's driver and return what it prints."""
     command = [interpreter(peer), str(DRIVERS / (peer.driver or peer.producer)), *arguments]
     environ = {**os.environ, **_work(peer), "BENCH_DSN": dsn, **variables}
     try:
-        done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False, timeout=DRIVER_SECONDS)
+        done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False, timeout=seconds)
     except subprocess.TimeoutExpired:
-        raise PeerError(peer, f"{arguments[0]} took more than {DRIVER_SECONDS} s") from None
+        raise PeerError(peer, f"{arguments[0]} took more than {seconds} s") from None
     if done.returncode:
         raise PeerError(peer, f"{arguments[0]} failed: {_tail(done.stderr)}")
     return done.stdout

@@ -18,7 +18,7 @@ from limits import PARTS as LIMIT_PARTS
 from machine import slow_down_cpu
 from platform_jobs import MIN_ROWS
 from platform_jobs import PARTS as PLATFORM_PARTS
-from queues import DBOS, NODEMAILER, PEERS
+from queues import DBOS, OTHER_TOOLS, PEERS
 from scenarios import SCENARIOS
 from trickles import LOAD_OF_WORKLOAD
 from work import COMPUTING, ORM_WORKLOADS, WORKLOADS, WRITES
@@ -44,7 +44,7 @@ def main(arguments: list[str] | None = None) -> int:
     output = parser.add_mutually_exclusive_group()
     output.add_argument("--json", action="store_true", help="print one JSON object a line for each figure")
     output.add_argument("--markdown", action="store_true", help="also print the comparisons as Markdown tables")
-    peer_names = [peer.name for peer in (*PEERS, DBOS, NODEMAILER)]
+    peer_names = [peer.name for peer in (*PEERS, DBOS, *OTHER_TOOLS)]
     which_peers = parser.add_mutually_exclusive_group()
     which_peers.add_argument("--peers", action="store_true", help="run the installed peers too")
     which_peers.add_argument(

@@ -24,7 +24,9 @@ EXACTLY_ONCE: Final = {
     ("pg-boss", "write"): "`transactional`, one insert per job",
     ("pg-boss", "write-bulk"): "`transactional`, one insert per 100 jobs",
     ("pg-boss", "write-bulk-1000"): "`transactional`, one insert per 1,000 jobs",
+    ("pg-boss", "write-connection"): "`transactional`, one job in a batch",
 }
+AT_LEAST_ONCE: Final = {(REFERENCE, "write-connection"): "a transaction around the insert"}
 
 
 def write(bench: Bench) -> None:
@@ -97,8 +99,11 @@ def _compare(bench: Bench, scenario: str, queues: Sequence[Queue]) -> None:
         bench.compare(scenario, what, rates[key], "jobs/s", baseline, f"{queue.work.baseline}, {REFERENCE}")
         if peer_rate:
             bench.compare(scenario, what, rates[key], "jobs/s", peer_rate, f"{queue.work.name}, {PEER}")
+        same = REFERENCE, queue.work.name
+        if not queue.driver and same in rates and same != reference:
+            bench.compare(scenario, what, rates[key], "jobs/s", rates[same], f"{queue.work.name}, {REFERENCE}")
         bench.compare(scenario, f"{what}: CPU of the machine", cpu, "µs/job")
-        method = EXACTLY_ONCE.get(key, "separate commits" if queue.work.writes else "no-op jobs")
+        method = (EXACTLY_ONCE | AT_LEAST_ONCE).get(key, "separate commits" if queue.work.writes else "no-op jobs")
         guarantee = "exactly once" if key in EXACTLY_ONCE else "at least once"
         ratios = [ratio_text(rates[key], baseline), ratio_text(rates[key], peer_rate)]
         figures = [mean_text(rates[key]), *ratios, mean_text(cpu)]

@@ -28,6 +28,17 @@ async function bulk(utils, jobs) {
   }
 }
 
+// An error ends the run, so nothing needs a rollback.
+async function insertInTransaction(client, n) {
+  await client.query("begin");
+  await insertAlone(client, n);
+  await client.query("commit");
+}
+
+function insertAlone(client, n) {
+  return client.query({ ...INSERT, values: [n] });
+}
+
 async function work() {
   const pgPool = new (require("pg").Pool)({ connectionString, max: CONCURRENT_JOBS + 1, ...KEEP_CONNECTIONS });
   const worker = {
@@ -38,7 +49,8 @@ async function work() {
     completeJobBatchDelay: SERIAL ? -1 : 0,
     failJobBatchDelay: 0,
   };
-  const noop = (payload, helpers) => handle(payload, (n) => helpers.withPgClient((client) => client.query({ ...INSERT, values: [n] })));
+  const insert = WORK.handler === "write_connection" ? insertInTransaction : insertAlone;
+  const noop = (payload, helpers) => handle(payload, (n) => helpers.withPgClient((client) => insert(client, n)));
   const runner = await run({ pgPool, preset: { worker }, taskList: { noop } });
   await runner.promise;
 }

@@ -4,8 +4,8 @@ const path = require("path");
 
 // The fastest of the settings tried. Batches above 1,000 save no more CPU. A transaction runs one statement at a time,
 // so one insert per job needs many workers.
-const BATCH = WORK.bulk_size ?? (WORK.handler === "write" ? 250 : 1000);
-const WORKERS = WORK.handler === "write" ? 16 : BATCH < 1000 ? 8 : 2;
+const BATCH = WORK.bulk_size ?? { write: 250, write_connection: 1 }[WORK.handler] ?? 1000;
+const WORKERS = ["write", "write_connection"].includes(WORK.handler) ? 16 : BATCH < 1000 ? 8 : 2;
 const NOTIFY = WORK.name !== "enqueue"; // it speeds up the pickup, but makes commits wait for each other
 
 async function open(worker) {
