@@ -14,6 +14,7 @@ from jobrunner.errors import JobrunnerError
 from jobrunner.job import traits_of
 from jobrunner.platforms import SIGNAL_CHECK_SECONDS
 from jobrunner.util.signatures import signature_of
+lazy from jobrunner.shared_loop import shared_loop
 
 USAGE: Final = "@jobs.lifespan takes a function without parameters that yields once, where the jobs are to run"
 
@@ -272,8 +273,6 @@ def _describe(error: BaseException) -> str:
 
 def _background_loop() -> asyncio.AbstractEventLoop:
     """Return the loop for async hooks that synchronous code opens, such as a test."""
-    from jobrunner.shared_loop import shared_loop  # an application that only enqueues does not load it
-
     return shared_loop().loop
 
 

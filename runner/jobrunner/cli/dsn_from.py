@@ -12,14 +12,13 @@ from jobrunner.db.dsn import FunctionName, function_name, resolve_dsn
 from jobrunner.db.dsn_function import Dsn
 from jobrunner.errors import UsageError
 from jobrunner.util.signatures import signature_of
+lazy from jobrunner.cli.discovery import prepare_imports
 
 
 def find_dsn(option: str | None) -> Dsn:
     """Return the database of a command, given its parameter `dsn`. Raises UsageError."""
     if function_name(option, os.environ) is None:
         return resolve_dsn(option, os.environ)
-    from jobrunner.cli.discovery import prepare_imports  # slow to import, and most commands do not need it
-
     with logs.kept():
         prepare_imports()
         return resolve_dsn(option, os.environ)

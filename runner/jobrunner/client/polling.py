@@ -7,6 +7,7 @@ from dataclasses import replace
 from inspect import isawaitable
 from typing import Any, Final, LiteralString
 from uuid import UUID
+lazy import asyncio
 
 from jobrunner.client.queries import (
     JOB_STATE,
@@ -126,8 +127,6 @@ def job_status(transaction: Any, job_id: str, seconds: float, *, follow: bool, t
 
 
 async def _job_status_async(reader: _Reader, first_poll: Awaitable[float | None]) -> JobStatus | None:
-    import asyncio  # slow to import, and most producers do not need it
-
     pause = await first_poll
     while pause is not None:
         await asyncio.sleep(pause)

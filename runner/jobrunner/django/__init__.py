@@ -5,21 +5,9 @@
 "module.function", and its middleware also wraps the tasks of django.tasks.
 """
 
-from typing import TYPE_CHECKING, Any
-
 from jobrunner.django.dashboard_view import dashboard
 from jobrunner.django.discovery import handlers
 from jobrunner.django.project import jobs
-
-if TYPE_CHECKING:
-    from jobrunner.django.backend import Backend
+lazy from jobrunner.django.backend import Backend  # needs Django 6 or the backport, which the rest of the app does not
 
 __all__ = ["Backend", "dashboard", "handlers", "jobs"]
-
-
-def __getattr__(name: str) -> Any:
-    if name == "Backend":  # needs Django 6 or the backport, which the rest of the app does not
-        from jobrunner.django.backend import Backend
-
-        return Backend
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -10,6 +10,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from jobrunner.launcher import Launcher
+lazy from jobrunner.db.dsn_function import DsnFunction
+lazy from jobrunner.db.parameters import libpq_dsn
 
 if TYPE_CHECKING:
     from jobrunner.db.dsn_function import DsnFunction
@@ -74,14 +76,10 @@ def dsn() -> str:
 
 def dsn_function() -> DsnFunction:
     """Return a function that asks the backend again, since it may fetch a token for each connection."""
-    from jobrunner.db.dsn_function import DsnFunction
-
     return DsnFunction(partial(_dsn_of, connection()), "Django's database backend", is_djangos=True)
 
 
 def _dsn_of(wrapper: Any) -> str:
-    from jobrunner.db.parameters import libpq_dsn
-
     parameters = wrapper.get_connection_params()
     if role := wrapper.settings_dict["OPTIONS"].get("assume_role"):
         escaped = role.replace("\\", "\\\\").replace(" ", "\\ ")

@@ -7,6 +7,8 @@ from typing import Any, Final
 from django.conf import settings
 from django.core import checks
 
+lazy from jobrunner.testing import eager
+
 _eager_mode: Final = ExitStack()
 
 
@@ -16,8 +18,6 @@ def apply_eager_setting(*, setting: str = "JOBRUNNER", **signal: Any) -> None:
         return
     _eager_mode.close()
     if _is_eager():
-        from jobrunner.testing import eager
-
         _eager_mode.enter_context(eager())
         atexit.register(_eager_mode.close)  # before the interpreter clears the modules that it needs
 

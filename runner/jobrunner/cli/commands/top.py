@@ -7,6 +7,8 @@ from time import monotonic, sleep
 from typing import Annotated, Any, Final, NamedTuple
 
 import typer
+lazy from rich.console import Console, Group, RenderableType
+lazy from rich.live import Live
 
 from jobrunner.cli.common import AsJson, Dsn, seconds
 from jobrunner.cli.output import show, show_json, table
@@ -92,9 +94,6 @@ def look(session: Session) -> Iterator[Part]:
 
 def _watch(session: Session, every: float) -> None:
     """Refresh the screen until Ctrl-C."""
-    from rich.console import Console, Group, RenderableType
-    from rich.live import Live
-
     signal.signal(signal.SIGINT, signal.default_int_handler)  # nohup and scripts start us with SIGINT ignored
     try:
         with Live(console=Console(file=sys.stdout), screen=True, auto_refresh=False) as live:

@@ -5,6 +5,9 @@ from contextlib import contextmanager
 from time import monotonic
 from typing import Final, TextIO
 
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
+
 from jobrunner.worker.reporter import Totals
 
 LINE_EVERY_SECONDS: Final = 3.0
@@ -34,9 +37,6 @@ def summary(totals: Totals, seconds: float) -> str:
 @contextmanager
 def _bar(out: TextIO, total: int) -> Iterator[Watch]:
     """Show a progress bar; log lines appear above it."""
-    from rich.console import Console
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
-
     columns = ("jobs", BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), "{task.fields[bad]}")
     with Progress(*columns, console=Console(file=out), transient=True) as progress:
         task = progress.add_task("jobs", total=total, bad="")
