@@ -16,13 +16,13 @@ from jobrunner.celery.db import Database
 from jobrunner.celery.messages import task_ids
 
 KEPT: Final = timedelta(days=400)  # a task may be due far in the future
-INSTEAD: Final = {
-    "purge": "jobrunner jobs cancel",
-    "rate_limit": "mdm.set_job_kind with max_rate",
-    "shutdown": "SIGTERM",
-    "cancel_consumer": "jobrunner pause",
-    "add_consumer": "--queues",
-}
+INSTEAD: Final = frozendict(
+    purge="jobrunner jobs cancel",
+    rate_limit="mdm.set_job_kind with max_rate",
+    shutdown="SIGTERM",
+    cancel_consumer="jobrunner pause",
+    add_consumer="--queues",
+)
 
 
 class Revocation(NamedTuple):

@@ -20,12 +20,12 @@ from kombu.utils.imports import symbol_by_name
 from jobrunner.celery import internals
 from jobrunner.celery.messages import Message
 
-REPORTS: Final = {
-    "mark_as_done": states.SUCCESS,
-    "mark_as_failure": states.FAILURE,
-    "mark_as_retry": states.RETRY,
-    "mark_as_revoked": states.REVOKED,
-}
+REPORTS: Final = frozendict(
+    mark_as_done=states.SUCCESS,
+    mark_as_failure=states.FAILURE,
+    mark_as_retry=states.RETRY,
+    mark_as_revoked=states.REVOKED,
+)
 CALLING_TASKS: Final = ("celery.map", "celery.starmap")  # the other built-in tasks only send
 
 _RECEIVED_LOGGER: Final = logging.getLogger("celery.worker.strategy")

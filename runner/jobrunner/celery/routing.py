@@ -32,16 +32,16 @@ DEFAULT_PRIORITY: Final = 100
 ORDER_STRATEGIES: Final = ("round_robin", "priority", "sorted")
 # Celery counts a task's retries itself, and a crash needs another attempt to call the error callbacks.
 MAX_ATTEMPTS: Final = 100
-DECIDED_BY_CELERY: Final = {
-    "max_attempts": "max_retries",
-    "retry_on": "autoretry_for",
-    "base_delay": "default_retry_delay",
-    "max_delay": "retry_backoff_max",
-    "jitter": "retry_jitter",
-    "timeout": "time_limit",
-    "expires_after": "expires",  # which also marks the result as revoked
-    "queue": "task_routes",
-}
+DECIDED_BY_CELERY: Final = frozendict(
+    max_attempts="max_retries",
+    retry_on="autoretry_for",
+    base_delay="default_retry_delay",
+    max_delay="retry_backoff_max",
+    jitter="retry_jitter",
+    timeout="time_limit",
+    expires_after="expires",  # which also marks the result as revoked
+    queue="task_routes",
+)
 
 
 def kind_name(text: str) -> str:

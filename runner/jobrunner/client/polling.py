@@ -29,7 +29,7 @@ LONGEST_PAUSE_SECONDS: Final = 0.5
 PAUSE_GROWTH: Final = 1.5
 WAITING_YEAR: Final = 9999  # a job with an open wait is due then
 # The fields of JobStatus that mdm.get_job does not return.
-FIELD_QUERIES: Final = {"continued_as": SUCCESSOR, "result_error": RESULT_ERROR, "waiting": WAIT}
+FIELD_QUERIES: Final = frozendict(continued_as=SUCCESSOR, result_error=RESULT_ERROR, waiting=WAIT)
 
 
 class Pauses:

@@ -12,12 +12,12 @@ from psycopg.pq import TransactionStatus
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError
 
-STYLES: Final = {"DateStyle": "ISO", "IntervalStyle": "postgres"}  # PostgreSQL's defaults
+STYLES: Final = frozendict(DateStyle="ISO", IntervalStyle="postgres")  # PostgreSQL's defaults
 EARLIEST: Final = datetime.min.replace(tzinfo=UTC)
 LATEST: Final = datetime.max.replace(microsecond=0, tzinfo=UTC)
 ISO_TIME: Final = re.compile(r"(\d{4,})-")
 INTERVAL: Final = re.compile(r"((?:[-+]?\d+ (?:year|mon|day)s? ?)*)(?:([-+]?)(\d+):(\d\d):([\d.]+))?")
-DAYS: Final = {"year": 365, "mon": 30, "day": 1}  # as psycopg counts them
+DAYS: Final = frozendict(year=365, mon=30, day=1)  # as psycopg counts them
 
 
 class DisplaySession(Session):

@@ -20,7 +20,7 @@ from jobrunner.client.transaction import query
 from jobrunner.django.config import connection
 from jobrunner.django.task_api import api_of
 
-STATUSES: Final = {"pending": "READY", "running": "RUNNING", "done": "SUCCESSFUL", "dlq": "FAILED", "failed": "FAILED"}
+STATUSES: Final = frozendict(pending="READY", running="RUNNING", done="SUCCESSFUL", dlq="FAILED", failed="FAILED")
 # A step's name is one of these, a space, and the attempt's lease number.
 STARTED: Final = "django.started"
 RAISED: Final = "django.raised"

@@ -32,29 +32,29 @@ PER_TENANT: Final = ("mdm_jobs_pending", "mdm_jobs_running", "mdm_jobs_dlq", "md
 WARNING: Final = "mdm_jobs_warning_"  # the database names these gauges, and has them only during an incident
 WITHOUT_KIND: Final = ("_age_seconds", "_violations", "_bytes")
 
-HELP: Final = {
-    "mdm_jobs_pending": "Pending jobs, including those that are not due yet.",
-    "mdm_jobs_running": "Running jobs.",
-    "mdm_jobs_dlq": "Jobs in the dead letter queue.",
-    "mdm_jobs_blocked": "Pending jobs that wait for a dead job of their lock key.",
-    "mdm_jobs_due": "Due jobs, including those that wait for a lock key or limit.",
-    "mdm_jobs_waiting": "Due jobs that wait for a lock key or limit.",
-    "mdm_jobs_resumable": "Waiting jobs whose wait may be over, until a runner has checked it.",
-    "mdm_jobs_paused": "Whether the kind is paused.",
-    "mdm_jobs_at_max_rate": "Whether the kind's own or shared max_rate is in full use, or it is cooling down.",
-    "mdm_jobs_recently_dead": "Jobs that entered the dead letter queue in the last 15 minutes.",
-    "mdm_jobs_oldest_due_seconds": "How long the oldest due job has waited; 0 if none is due.",
-    "mdm_jobs_live_runners": "Active runner processes that serve the kind.",
-    "mdm_jobs_recover_age_seconds": "Time since stale jobs were last recovered.",
-    "mdm_jobs_purge_age_seconds": "Time since expired jobs were last purged.",
-    "mdm_jobs_compact_age_seconds": "Time since the outbox was last compacted.",
-    "mdm_jobs_invariants_age_seconds": "Time since the invariants were last checked.",
-    "mdm_jobs_waits_age_seconds": "Time since open waits were last rechecked.",
-    "mdm_jobs_violations": "Inconsistent jobs found in the last 24 hours.",
-    "mdm_jobs_untrimmed_audit_log_bytes": "Size of the audit log, while it has no retention.",
-    "mdm_jobs_untrimmed_email_log_bytes": "Size of the email log, while it has no retention.",
-    "mdm_jobs_untrimmed_import_row_bytes": "Size of the rows of imports, while they have no retention.",
-}
+HELP: Final = frozendict(
+    mdm_jobs_pending="Pending jobs, including those that are not due yet.",
+    mdm_jobs_running="Running jobs.",
+    mdm_jobs_dlq="Jobs in the dead letter queue.",
+    mdm_jobs_blocked="Pending jobs that wait for a dead job of their lock key.",
+    mdm_jobs_due="Due jobs, including those that wait for a lock key or limit.",
+    mdm_jobs_waiting="Due jobs that wait for a lock key or limit.",
+    mdm_jobs_resumable="Waiting jobs whose wait may be over, until a runner has checked it.",
+    mdm_jobs_paused="Whether the kind is paused.",
+    mdm_jobs_at_max_rate="Whether the kind's own or shared max_rate is in full use, or it is cooling down.",
+    mdm_jobs_recently_dead="Jobs that entered the dead letter queue in the last 15 minutes.",
+    mdm_jobs_oldest_due_seconds="How long the oldest due job has waited; 0 if none is due.",
+    mdm_jobs_live_runners="Active runner processes that serve the kind.",
+    mdm_jobs_recover_age_seconds="Time since stale jobs were last recovered.",
+    mdm_jobs_purge_age_seconds="Time since expired jobs were last purged.",
+    mdm_jobs_compact_age_seconds="Time since the outbox was last compacted.",
+    mdm_jobs_invariants_age_seconds="Time since the invariants were last checked.",
+    mdm_jobs_waits_age_seconds="Time since open waits were last rechecked.",
+    mdm_jobs_violations="Inconsistent jobs found in the last 24 hours.",
+    mdm_jobs_untrimmed_audit_log_bytes="Size of the audit log, while it has no retention.",
+    mdm_jobs_untrimmed_email_log_bytes="Size of the email log, while it has no retention.",
+    mdm_jobs_untrimmed_import_row_bytes="Size of the rows of imports, while they have no retention.",
+)
 
 Read = Callable[[], Sequence[Gauge]]
 Key = tuple[str, ...]

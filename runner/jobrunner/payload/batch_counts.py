@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from jobrunner.errors import PermanentError
 
-FAILURES: Final = {"dlq": "dead", "failed": "cancelled or expired", "deleted": "deleted"}
+FAILURES: Final = frozendict(dlq="dead", failed="cancelled or expired", deleted="deleted")
 COUNTS: Final = frozenset({"done", *FAILURES})
 
 

@@ -20,11 +20,11 @@ from jobrunner.web.search import PAGE_SIZE, SEARCH_KEYS, filter_of
 FILTER_LIMIT: Final = 10_000
 SELECTION_LIMIT: Final = 2 * PAGE_SIZE  # a search adds a page of exact key matches
 SKIPPED: Final = ("MJ002", "MJ004", "55P03")  # the job is gone, in another state, or locked
-LEFT_ALONE: Final = {
-    "already_due": "is already due",
-    "running": "is running",
-    "needs_signal": "needs a signal, which it would miss",
-}
+LEFT_ALONE: Final = frozendict(
+    already_due="is already due",
+    running="is running",
+    needs_signal="needs a signal, which it would miss",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,13 +45,13 @@ class Result:
     children: int = 0  # of workflows, which are cancelled or replayed with them
 
 
-CALLS: Final = {
-    "replay": JobCalls("replayed", operator.replay_job, operator.replay_jobs),
-    "discard": JobCalls("discarded", operator.discard_job, operator.discard_jobs),
-    "stop": JobCalls("cancelled", operator.stop_job, operator.stop_jobs),
-    "run": JobCalls("made due", dashboard.run_job_now),
-    "retry": JobCalls("made due", dashboard.run_job_now, operator.retry_jobs),
-}
+CALLS: Final = frozendict(
+    replay=JobCalls("replayed", operator.replay_job, operator.replay_jobs),
+    discard=JobCalls("discarded", operator.discard_job, operator.discard_jobs),
+    stop=JobCalls("cancelled", operator.stop_job, operator.stop_jobs),
+    run=JobCalls("made due", dashboard.run_job_now),
+    retry=JobCalls("made due", dashboard.run_job_now, operator.retry_jobs),
+)
 
 
 def preview(login: Login, verb: str, fields: Fields) -> Preview:

@@ -11,7 +11,7 @@ from jobrunner.formatting import ago, duration, process, span, with_children
 from jobrunner.web import charts, formats, links
 from jobrunner.web.visit import exact_fields
 
-STATUS_NAMES: Final = {"pending": "pending", "running": "running", "done": "done", "failed": "cancelled", "dlq": "dead"}
+STATUS_NAMES: Final = frozendict(pending="pending", running="running", done="done", failed="cancelled", dlq="dead")
 
 
 def render(template: str, status: int, **values: Any) -> HTMLResponse:

@@ -17,11 +17,11 @@ class Period:
     ticks: tuple[str, ...]
 
 
-PERIODS: Final = {
-    "hour": Period("hour", 60, 60, "minute", ("1 h ago", "45 min", "30 min", "15 min", "now")),
-    "day": Period("day", 96, 900, "15 minutes", ("24 h ago", "18 h", "12 h", "6 h", "now")),
-    "week": Period("week", 84, 7200, "2 hours", ("7 d ago", "", "5 d", "4 d", "3 d", "2 d", "", "now")),
-}
+PERIODS: Final = frozendict(
+    hour=Period("hour", 60, 60, "minute", ("1 h ago", "45 min", "30 min", "15 min", "now")),
+    day=Period("day", 96, 900, "15 minutes", ("24 h ago", "18 h", "12 h", "6 h", "now")),
+    week=Period("week", 84, 7200, "2 hours", ("7 d ago", "", "5 d", "4 d", "3 d", "2 d", "", "now")),
+)
 
 
 @dataclass(slots=True)

@@ -7,7 +7,7 @@ from typing import Any, Final
 from jobrunner.db.queries import dashboard, operator
 from jobrunner.web.logins import Login
 
-URGENCY: Final = {"dlq": 0, "failed": 1, "deleted": 2, "done": 4}  # of a wait's items; unfinished ones have 3
+URGENCY: Final = frozendict(dlq=0, failed=1, deleted=2, done=4)  # of a wait's items; unfinished ones have 3
 
 
 def troubled_first(rows: Sequence[Any]) -> list[Any]:

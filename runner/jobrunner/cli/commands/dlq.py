@@ -41,23 +41,23 @@ from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.formatting import replay_warnings
 
 NONE: Final = "no dead job matches"
-COLUMNS: Final = {
-    "id": "id",
-    "kind": "job_kind",
-    "task": "task",
-    "tenant": "tenant",
-    "attempts": "attempts",
-    "died": "completed_at",
-    "last_error": "last_error",
-}
-GROUP_COLUMNS: Final = {
-    "jobs": "jobs",
-    "kind": "job_kind",
-    "task": "task",
-    "tenants": "tenants",
-    "last": "last_at",
-    "error": "similar_error",
-}
+COLUMNS: Final = frozendict(
+    id="id",
+    kind="job_kind",
+    task="task",
+    tenant="tenant",
+    attempts="attempts",
+    died="completed_at",
+    last_error="last_error",
+)
+GROUP_COLUMNS: Final = frozendict(
+    jobs="jobs",
+    kind="job_kind",
+    task="task",
+    tenants="tenants",
+    last="last_at",
+    error="similar_error",
+)
 
 SomeIds = Annotated[
     list[int] | None,

@@ -41,16 +41,16 @@ from jobrunner.db.queries.operator import (
 )
 from jobrunner.errors import JobrunnerError, UsageError
 
-COLUMNS: Final = {
-    "id": "job_id",
-    "kind": "job_kind",
-    "task": "task",
-    "tenant": "tenant",
-    "status": "status",
-    "at": "at",
-    "attempts": "attempts",
-    "last_error": "last_error",
-}
+COLUMNS: Final = frozendict(
+    id="job_id",
+    kind="job_kind",
+    task="task",
+    tenant="tenant",
+    status="status",
+    at="at",
+    attempts="attempts",
+    last_error="last_error",
+)
 
 Status = StrEnum("Status", ["PENDING", "RUNNING", "DONE", "FAILED", "DLQ"])
 Open = StrEnum("Open", ["PENDING", "RUNNING"])

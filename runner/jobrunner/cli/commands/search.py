@@ -15,16 +15,16 @@ from jobrunner.db.queries.dashboard import search_jobs
 from jobrunner.errors import UsageError
 
 BUDGET_SECONDS: Final = 10.0
-COLUMNS: Final = {
-    "id": "job_id",
-    "kind": "job_kind",
-    "task": "task",
-    "tenant": "tenant",
-    "status": "status",
-    "at": "at",
-    "duration": "duration_seconds",
-    "arguments": "arguments",
-}
+COLUMNS: Final = frozendict(
+    id="job_id",
+    kind="job_kind",
+    task="task",
+    tenant="tenant",
+    status="status",
+    at="at",
+    duration="duration_seconds",
+    arguments="arguments",
+)
 
 
 @group.command()

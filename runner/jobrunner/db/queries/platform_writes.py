@@ -2,8 +2,6 @@
 
 from typing import Final, NamedTuple
 
-from psycopg import sql
-
 from jobrunner.db.queries.bookkeeping import Connection, scalar
 
 TRIGGERS: Final = """
@@ -122,6 +120,6 @@ def may_write_as(conn: Connection, role: str) -> bool:
 def try_audit_entry(conn: Connection, owner: str) -> None:
     """Write an entry as an enqueue does, and roll it back."""
     with conn.transaction(force_rollback=True):
-        conn.execute(sql.SQL("set local role {}; set local search_path = pg_catalog").format(sql.Identifier(owner)))
+        conn.execute(t"set local role {owner:i}; set local search_path = pg_catalog")
         conn.execute("select mdm.write_audit('job_enqueued', null, null, 'job', '0', '{}')")
         conn.execute("set constraints all immediate")
