@@ -10,10 +10,6 @@ from django.utils.http import urlencode
 from django.views.decorators.csrf import csrf_exempt
 
 from jobrunner.django import config
-lazy from jobrunner.db.dsn_function import current_dsn
-lazy from jobrunner.deploy.api import dsn_of
-lazy from jobrunner.web.mounted import Mounted, Refused  # needs the extra `web`
-lazy from jobrunner.web.visit import Visit
 
 if TYPE_CHECKING:
     from starlette.responses import Response
@@ -39,6 +35,12 @@ def dashboard(
     Example:
         urlpatterns = [path("admin/jobs/", dashboard()), path("admin/", admin.site.urls)]
     """
+    # Imported here, because they need the extra `web`.
+    from jobrunner.db.dsn_function import current_dsn
+    from jobrunner.deploy.api import dsn_of
+    from jobrunner.web.mounted import Mounted, Refused
+    from jobrunner.web.visit import Visit
+
     where = config.dsn if dsn is None else dsn_of(dsn)
     mounted = Mounted(lambda: current_dsn(where), user, changes, url, (PermissionDenied,))
 
