@@ -60,11 +60,11 @@ def test_jobs_import_none_of_our_modules(conn, dsn, tmp_path):
     make_kind(conn, "child")
     for kind in ("workflow", "bulk", "failing"):
         enqueue(conn, make_kind(conn, kind))
-    enqueue(conn, make_kind(conn, "callback"), {"batch": {"total": 1, "done": 1}})
+    enqueue(conn, make_kind(conn, "callback"), {"batch": {"done": 1, "dlq": 0, "failed": 0, "deleted": 0}})
     kinds = "child,workflow,bulk,failing,callback"
     command = [sys.executable, "-m", "jobrunner", "--handlers", "shop", "--kinds", kinds, "--drain"]
     done = subprocess.run(
         command, cwd=tmp_path, env=os.environ | {"JOBRUNNER_DSN": dsn}, capture_output=True, text=True, timeout=120
     )
     assert "late: []" in done.stdout, done.stdout + done.stderr
-    assert statuses(conn) == {"done": 4, "dlq": 1}
+    assert statuses(conn) == {"done": 4, "dlq": 1}, done.stderr
