@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -12,9 +12,6 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from jobrunner.launcher import Launcher
 lazy from jobrunner.db.dsn_function import DsnFunction
 lazy from jobrunner.db.parameters import libpq_dsn
-
-if TYPE_CHECKING:
-    from jobrunner.db.dsn_function import DsnFunction
 
 
 @dataclass(frozen=True, slots=True)
