@@ -76,6 +76,7 @@ GENERAL = {
     ":job": "get_django_task get_successor get_result_error is_job_uncommitted is_result_pending",
     "array[:job]": "explain_replay settle_emails settle_imports settle_scans settle_index_status",
     ":job, null": "lock_unchanged_job",
+    ":job, :lease, to_jsonb(pg_current_xact_id())": "try_finish_job",  # without a transaction ID it does nothing
     "'stop', array[:job]": "count_affected_children explain_action",
     ":job, 'review'": "explain_correction",
     "'1'": "find_holders",
@@ -106,7 +107,8 @@ READABLE = """
     where relnamespace = 'mdm'::regnamespace and relowner::regrole::text ~ '^mdm_' and relkind in ('r', 'v')
       and has_table_privilege(oid, 'select')"""
 SECRETS = f"classified|{b'classified'.hex()}|Y2xhc3NpZmllZ|Süd"  # also as bytea, and in base64
-NOTHING = (None, False, 0, "", [], {})
+# try_finish_job answers "rejected" where other functions raise an error.
+NOTHING = (None, False, 0, "", [], {}, "rejected")
 
 
 @pytest.fixture(scope="module")
