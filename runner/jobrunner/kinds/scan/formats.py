@@ -126,10 +126,9 @@ def tar_members(stream: Stream) -> Iterator[Iterator[bytes]]:
             yield _trailing(stream)
             return
         stream.read(BLOCKSIZE)
-        if size_bytes:
-            yield stream.take(size_bytes)
-            stream.peek(BLOCKSIZE)
-            stream.read(-size_bytes % BLOCKSIZE)
+        yield stream.take(size_bytes)
+        stream.peek(BLOCKSIZE)
+        stream.read(-size_bytes % BLOCKSIZE)
 
 
 def decompressed(stream: Stream) -> Iterator[bytes]:

@@ -229,6 +229,14 @@ def test_endless_unpacking_is_refused(monkeypatch):
         parts_of(nested)
 
 
+@pytest.mark.parametrize("empty", [gzip.compress(b""), tarfile.TarInfo("empty").tobuf()], ids=["gzip", "tar"])
+def test_empty_streams_and_members_count_towards_the_limit(empty, monkeypatch):
+    monkeypatch.setattr(archives, "KEPT_BYTES", 100_000)
+    assert parts_of(zipped(empty * 100), max_bytes=10_000) == []
+    with pytest.raises(ScanRefused, match="too many bytes"):
+        parts_of(zipped(empty * 300), max_bytes=10_000)
+
+
 def peak_bytes(clamd, pieces, size_bytes):
     tracemalloc.start()
     try:
