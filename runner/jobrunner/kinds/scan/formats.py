@@ -19,8 +19,8 @@ UNOPENED: Final = frozendict(
         "LZ4": rb"\x04\x22\x4d\x18|\x02\x21\x4c\x18",
         "LZMA": rb"\x5d\0\0..\xff{8}",
         "lzip": rb"LZIP\x01",
-        "compress (.Z)": rb"\x1f\x9d[\x89-\x90]",
-        "dpkg": rb"!<arch>\ndebian-binary",
+        ".Z": rb"\x1f\x9d[\x89-\x90]",
+        ".deb": rb"!<arch>\ndebian-binary",
         "RPM": rb"\xed\xab\xee\xdb",
         "SquashFS": rb"hsqs.{24}\x04\0\0\0",
         "WIM": rb"MSWIM\0\0\0",
@@ -96,7 +96,10 @@ def contains(pattern: bytes, pieces: Iterable[bytes]) -> bool:
 def refuse_unopened(head: bytes) -> None:
     if re.match(ANY_UNOPENED, head):
         name = next(name for name, pattern in UNOPENED.items() if re.match(pattern, head, re.DOTALL))
-        raise ScanRefused(f"clamd cannot open a file that is packed with {name}: pack its content with ZIP or gzip")
+        raise ScanRefused(
+            f"the upload is or contains a file in the format {name}, which clamd cannot open: "
+            "unpack that file, and pack its content with ZIP or gzip"
+        )
 
 
 def is_locked_ole(file: IO[bytes], size_bytes: int) -> bool:
@@ -140,7 +143,7 @@ def decompressed(stream: Stream) -> Iterator[bytes]:
             elif head.startswith(b"B"):
                 yield from unpacked(stream, bz2.BZ2Decompressor())
                 if is_compressed(stream.peek(HEAD_BYTES)):
-                    raise ScanRefused("clamd reads only the first of a bzip2 file's streams: pack it with gzip instead")
+                    raise ScanRefused("clamd reads only the first of a bzip2 file's streams: repack it with gzip")
             else:
                 yield from unpacked(stream, lzma.LZMADecompressor(memlimit=XZ_MEMORY_BYTES))
         except (zlib.error, OSError, lzma.LZMAError) as error:

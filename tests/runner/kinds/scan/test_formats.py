@@ -104,8 +104,8 @@ UNOPENED = {
     "LZ4": bytes.fromhex("04224d18 6440a7"),
     "LZMA": lzma.compress(HARMLESS, lzma.FORMAT_ALONE, preset=0),
     "lzip": b"LZIP\1\x0c",
-    "compress (.Z)": b"\x1f\x9d\x90",
-    "dpkg": b"!<arch>\ndebian-binary   ",
+    ".Z": b"\x1f\x9d\x90",
+    ".deb": b"!<arch>\ndebian-binary   ",
     "RPM": bytes.fromhex("edabeedb 0300"),
     "SquashFS": b"hsqs" + bytes(24) + b"\4\0\0\0",
     "WIM": b"MSWIM\0\0\0",
@@ -160,7 +160,7 @@ def test_rar_archive_after_a_program_is_sent_again_alone():
 @pytest.mark.parametrize("wrapper", WRAPPERS)
 def test_format_that_clamd_lacks_is_refused_by_name(clamd, wrapper):
     for name in formats.UNOPENED:
-        with pytest.raises(ScanRefused, match="pack its content with ZIP or gzip") as refusal:
+        with pytest.raises(ScanRefused, match=r"is or contains .* unpack that file") as refusal:
             scan(clamd, WRAPPERS[wrapper](UNOPENED[name]))
         assert name in str(refusal.value)
 
