@@ -48,9 +48,13 @@ declare
   v_stored text := mdm._as_cell(p_stored, p_list_separator);
 begin
   if jsonb_typeof(p_value) = 'number' then
-    -- A number may lose its zeros, but not its decimal mark. The stored 1.25 may have been written as 1,250.
-    return v_stored ~ '^-?[0-9]+[.](?:[0-9]*[1-9]0*|000)$' and v_cell = mdm._spreadsheet_number(
-      regexp_replace(v_stored || '00', '([.][0-9]{3}(?:[0-9]*[1-9])?)0*$', E'\\1'), ',');
+    -- A number may lose its zeros, but its mark may not change its meaning. Both 1.25 and 1250 may have been written as
+    -- 1,250. Thousands are often grouped, so that also goes for 2000, whereas 2 is seldom written as 2,000.
+    return p_value <> '0' and p_value::numeric = case
+      when v_stored ~ '^-?[1-9][0-9]{3,5}$' then v_stored::numeric / 1000
+      when v_stored ~ '^-?[0-9]+[.](?:[0-9]*[1-9]0*|000)$' then mdm._spreadsheet_number(
+        regexp_replace(v_stored || '00', '([.][0-9]{3}(?:[0-9]*[1-9])?)0*$', E'\\1'), ',')::numeric
+    end;
   end if;
   return length(v_cell) < length(v_stored)
     and replace(v_cell, ',', '.') in (mdm._spreadsheet_number(v_stored, '.'), mdm._spreadsheet_number(v_stored, ','));

@@ -31,7 +31,12 @@ MISREAD = [
     ("weight", "0,285", "285"),
     ("weight", "-1,250", "-1250"),
     ("weight", "52,520008", "52520008"),
+    ("weight", "1250", "1,25"),
+    ("weight", "-999999", "-999,999"),
+    ("weight", "5000", "5"),
+    ("price", "1250", "1,250"),
     ("price", "3,900", "3900"),
+    ("price", "1,125", "1125,00"),
     ("price", "2,000", "2000"),
     ("sizes", "101,102", "101102"),
     ("sizes", "1001,1002,1003", "100110021003"),
@@ -50,7 +55,13 @@ CHANGED = [
     ("weight", "2", "2000"),
     ("weight", "9,0", "9"),
     ("weight", "1,25", "125"),
-    ("weight", "1125", "1,125"),
+    ("weight", "1250", "12,5"),
+    ("weight", "1250", "0"),
+    ("weight", "250", "0,25"),
+    ("weight", "1250000", "1250"),
+    ("weight", "1250,5", "1,2505"),
+    ("price", "1250,00", "1,25"),
+    ("zip", "1250", "1,25"),
     ("price", "3,20", "3,2"),
     ("price", "2,00", "2000"),
     ("sizes", "101,102", "101"),
@@ -97,6 +108,16 @@ def test_workbook_is_compared_too(conn):
     imported(conn, OLD)
     errors = imported(conn, workbook(one=[["code", "zip", "weight"], ["a", 1067, 1250], ["b", "01069", 4]]))
     assert errors == [f"{misread('weight', '1.25', '1250')}; {misread('zip', '01067', '1067')}", None]
+
+
+def test_grouped_thousands_that_became_a_fraction_need_the_option_once(conn):
+    imported(conn, b'code,weight\na,"1,250"\nb,3.9\n')
+    saved = workbook(one=[["code", "weight"], ["a", 1.25], ["b", 3.9]])
+    assert imported(conn, saved) == [misread("weight", "1250", "1.25"), None]
+    assert stored(conn, "weight")["a"] == "1250"
+    assert imported(conn, saved, accept_changes=["weight"]) == [None, None]
+    assert imported(conn, saved) == [None, None]
+    assert stored(conn, "weight")["a"] == "1.25"
 
 
 def test_list_with_another_separator_is_no_number(conn):
@@ -150,6 +171,8 @@ def test_number_that_the_platform_stored_as_text_may_lose_its_zeros(conn):
     conn.execute("""update mdm.ddm_entity set attributes = attributes || '{"weight": "1.250"}'""")
     assert imported(conn, b"code,weight\na,1.25\nb,1250\n") == [None, misread("weight", "1.250", "1250")]
     assert Decimal(stored(conn, "weight")["a"]) == Decimal("1.25")
+    conn.execute("""update mdm.ddm_entity set attributes = attributes || '{"weight": "0.000"}'""")
+    assert imported(conn, b"code,weight\na,0\n") == [None]
 
 
 def test_source_has_no_key_that_the_last_release_does_not_know(conn):
