@@ -108,8 +108,12 @@ as $$
       cross join unnest('{., ","}'::text[]) m (mark)
       where n.pieces is not null
       union
-      select unnest(array['+' || s.rest[1], s.rest[1] || '.0', s.rest[1] || ',0', g.part, replace(g.part, ',', '.')])
-      from regexp_replace(s.rest[1], '([0-9])(?=(?:[0-9]{3})+$)', E'\\1,', 'g') g (part)
+      select translate(o.part, '.,', m.marks)
+      from regexp_replace(repeat('0', 4 - length(n.pieces[2])) || n.pieces[2],  -- 285 may have been 0,285
+        '([0-9])(?=(?:[0-9]{3})+$)', E'\\1,', 'g') g (grouped)
+      cross join unnest(array['+' || s.rest[1], '+0' || s.rest[1], '+00' || s.rest[1], s.rest[1] || '.0',
+        s.rest[1] || '.00', n.pieces[1] || g.grouped || coalesce(n.pieces[3], '')]) o (part)
+      cross join unnest(array['.,', ',.']) m (marks)
       where n.pieces is not null) p (part)
     where s.rest <> '{}'
   )
@@ -130,7 +134,8 @@ $$;
 
 -- Returns the new keys that a spreadsheet reads like a stored one, each with that key.
 -- p_stored_keys are the stored keys that the import has too, which therefore means two entities.
--- A few new keys are looked up in each spelling. For more, it is cheaper to read all keys of the type.
+-- A few new keys are looked up in their usual spellings, because no index has the readings. For more, it is cheaper to
+-- read all keys of the type.
 create or replace function mdm._find_twin_keys(p_import mdm.aa_import, p_new_keys text[], p_stored_keys text[])
 returns table (new_key text, stored_key text)
 language plpgsql
@@ -139,7 +144,7 @@ parallel safe
 as $$
 declare
   c_reads_per_lookup constant int := 10;
-  c_spellings constant int := 25;
+  c_spellings constant int := 25;  -- of a number, roughly
   c_numeric_part constant text := '(?:^|[|])[+-]?[0-9]+(?:[.,][0-9]+)*(?=$|[|])';
   -- Any other key is read as it is written.
   c_respelled constant text[] := array['0%', '%|0%', '%-0%', '%+%', '%.%', '%,%'];

@@ -12,27 +12,15 @@ from jobrunner.kinds.bulk_import.export import export_rejects
 
 ADVICE = "spell both alike, or if it is another entity, import the rejects file alone with --exact-keys, once"
 STORED = ["004711", "1.10", "2.0", "03.50", "00", "0.50", "0" * 17 + "8", "DE|01", "05|007", "X|6.10"]
-STORED += [
-    "900",
-    "0A1",
-    "A01",
-    "1.2.30",
-    "7.10|X",
-    "06.500|X",
-    "4.0|X",
-    "-05",
-    "417",
-    "+4930",
-    "8.1",
-    "9,50",
-    "1,125",
-    "2250",
-]
+STORED += ["900", "0A1", "A01", "1.2.30", "7.10|X", "06.500|X", "4.0|X", "-05", "417", "+4930", "8.1", "9,50", "1,125"]
+STORED += ["2250", "+049", "+0043", "+6,5", "12.00|X", "13,00|X", "0,285", "3,250.50", "4.250,5"]
 # A new key, and the stored key that it is taken for.
 LOST = {"4711": "004711", "1.1": "1.10", "2": "2.0", "3.5": "03.50", "0": "00", "0.5": "0.50", "8": "0" * 17 + "8"}
 LOST |= {"DE|1": "DE|01", "5|7": "05|007", "X|6.1": "X|6.10", "7.1|X": "7.10|X", "6.5|X": "06.500|X"}
 LOST |= {"04711": "004711", "00417": "417", "+417": "417", "4930": "+4930", "08.10": "8.1", "4|X": "4.0|X", "-5": "-05"}
 LOST |= {"de|001": "DE|01", "9,5": "9,50", "9.5": "9,50", "1125": "1,125", "2.250": "2250", "000": "00"}
+LOST |= {"49": "+049", "43": "+0043", "6.5": "+6,5", "12|X": "12.00|X", "13|X": "13,00|X", "285": "0,285"}
+LOST |= {"3250.5": "3,250.50", "4250,5": "4.250,5"}
 OTHERS = ["9", "90", "47110", "1.100", "8.10", "417.0", "7.100|X", "A1", "1.2.3", "FR|1", "7.1|Y", "5", "1", "81"]
 
 
@@ -52,14 +40,25 @@ def lost(stored_key, key):
     return f'entity_key and the stored key "{stored_key}" are the same number to a spreadsheet, got "{key}": {ADVICE}'
 
 
-@pytest.mark.parametrize("way", ["reads the type", "uses the index", "has no index"])
-def test_each_way_finds_the_same_stored_keys(conn, city, way):
-    others = [] if way == "reads the type" else [f"other{number}" for number in range(6500)]
+def store(conn, city, others):
     conn.execute(
         """insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key)
            select mdm.find_tenant('Acme'), %s, unnest(%s::text[])""",
-        (city, STORED + others),
+        (city, STORED + [f"other{number}" for number in range(others)]),
     )
+
+
+def test_small_file_looks_up_the_spellings_of_its_key(conn, city):
+    store(conn, city, others=300)
+    assert imported(conn, b"code,name\n49,New\n") == [lost("+049", "49")]
+
+
+@pytest.mark.parametrize(
+    "way",
+    ["reads the type", *(pytest.param(way, marks=pytest.mark.slow) for way in ("uses the index", "has no index"))],
+)
+def test_each_way_finds_the_same_stored_keys(conn, city, way):
+    store(conn, city, others=0 if way == "reads the type" else 6500)
     with conn.transaction(force_rollback=True):
         if way == "has no index":
             conn.execute("drop index mdm.ix_ddm_entity_key_spelling")
