@@ -9,6 +9,8 @@ from openpyxl.cell.text import InlineFont
 from openpyxl.styles import Font
 
 from factories.cities import corrected_rejects, imported, register_cities, stored
+from factories.jobs import value
+from factories.uploads import add_attribute
 
 RAISED = InlineFont(vertAlign="superscript")
 STRUCK = InlineFont(strike=True)
@@ -87,6 +89,23 @@ def test_merged_cell_rejects_each_of_its_rows(conn):
 def test_column_that_is_struck_out_by_design_can_pass(conn, option, area):
     assert imported(conn, book(["a", "A", 120], struck=["C2"]), **{option: ["area_km2"]}) == [None]
     assert stored(conn, "area_km2") == {"a": area}
+
+
+def test_struck_out_row_leaves_its_entity_and_the_other_rows_alone(conn):
+    imported(conn, book([4711, "A", 1], [4712, "B", 2]))
+    rows = [4711, "A", 10], [4712, "B", 20]
+    errors = imported(conn, book(*rows, struck=["A2", "B2", "C2"]))
+    assert errors == [f"{marked('code', '4711')}; {marked('area_km2', '10')}", None]
+    assert stored(conn, "area_km2") == {"4711": "1", "4712": "20"}
+    assert imported(conn, book(*rows, struck=["B2"])) == [None, None]
+    assert stored(conn, "area_km2") == {"4711": "10", "4712": "20"}
+
+
+@pytest.mark.parametrize("data_type", ["integer", "decimal", "money", "reference", "multi_reference"])
+def test_each_type_of_number_and_reference_is_checked(conn, data_type):
+    add_attribute(conn, value(conn, "select id from mdm.ddm_entity_type"), "other", data_type)
+    content = book(["a", "A", rich("120", (RAISED, "2"))], header=["code", "name", "other"])
+    assert imported(conn, content) == [marked("other", "1202")]
 
 
 def test_rejects_pass_only_when_corrected(conn, tmp_path):
