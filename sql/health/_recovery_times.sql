@@ -70,7 +70,7 @@ end
 $$;
 
 -- Says what is wrong with the runner of a running job. NULL = nothing.
--- A runner counts as vanished only once it has missed its reports, but the end of its sessions shows at once.
+-- A runner counts as vanished only after a minute or more, but the end of its sessions shows at once.
 create or replace function mdm._describe_runner_trouble(p_job mdm.aa_job)
 returns text
 language plpgsql

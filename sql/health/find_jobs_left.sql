@@ -33,7 +33,7 @@ begin
     and mdm._is_paused(k, c_now)
     and p.ids is not null;
 
-  -- A runner counts as vanished only once it has missed its reports, but the end of its sessions shows at once.
+  -- A runner counts as vanished only after a minute or more, but the end of its sessions shows at once.
   v_silent_runners := array(
     select v.runner_id from mdm._vanished_runners() v
     union

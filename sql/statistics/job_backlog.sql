@@ -105,7 +105,11 @@ begin
         case
           when a.per_second > 0 then a.due / a.per_second
           -- The backlogs of the other members are ahead of it.
-          when a.shared_limit is not null and mdm.count_runners(o.job_kind) > 0 then (
+          when a.shared_limit is not null and exists (
+            select
+            from mdm._live_runners() l
+            where o.job_kind = any (l.kinds) and coalesce(l.tenant_ids && mdm.bound_tenants(), true))
+          then (
             select sum(m.due) / nullif(sum(m.per_second), 0) from active m where m.shared_limit = a.shared_limit)
         end) w (is_limited, at_throughput)
     order by o.job_kind;

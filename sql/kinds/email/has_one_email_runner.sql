@@ -4,8 +4,6 @@
 create or replace function mdm.has_one_email_runner()
 returns boolean
 language plpgsql
-stable
-parallel safe
 security definer
 set search_path = pg_catalog, pg_temp
 as $$

@@ -83,7 +83,9 @@ def test_disconnected_runner_is_shown_alike_everywhere_and_has_time_to_reconnect
             any(row["runner_id"] == "victim" and row["seen_at"] for row in call(monitor, "job_runners")),
             value(monitor, metric, KIND) == 1,
             value(monitor, "select value from mdm.v_job_checks where item = 'live'") == "2",
+            value(monitor, "select mdm.count_runners(%s)", KIND) == 1,
             not call(monitor, "vanished_runners"),
+            "stalled_runner" in warnings,
             "vanished_runner" not in warnings,
             "no_runner" not in warnings,
             "has vanished" not in call(monitor, "explain_job", job_id=held)[0]["detail"],
@@ -94,11 +96,13 @@ def test_disconnected_runner_is_shown_alike_everywhere_and_has_time_to_reconnect
     conn.execute("update mdm.aa_job set created_at = available_at where id = %s", [due])
     call(conn, "announce_runner", runner_id="victim", kinds=[KIND])
     call(conn, "announce_runner", runner_id="witness", kinds=[make_kind(conn, "other")])
-    let_time_pass(conn, 20, reporting="witness")
+    call(conn, "report_stall", runner_id="victim", stalled=True)
+    let_time_pass(conn, 70, reporting="witness")
     assert alive() == {True}, "it is slow, but connected"
     call(runner, "announce_runner", runner_id="victim", kinds=[KIND])
     disconnect(conn, runner)
-    assert alive() == {True}, "it may be reconnecting"
+    let_time_pass(conn, 45, reporting="witness")
+    assert alive() == {True}, "it may be reconnecting, after TCP's timeout and a failed attempt"
     let_time_pass(conn, 16, reporting="witness")
     assert alive() == {False}
     returned = register(connect(role="mdm_worker"), "victim")
@@ -109,7 +113,7 @@ def test_disconnected_runner_is_shown_alike_everywhere_and_has_time_to_reconnect
 def test_job_without_an_attempt_left_is_not_promised_to_return(conn, runner):
     job_id = running(conn, max_attempts=1)
     disconnect(conn, runner)
-    let_time_pass(conn, 16, reporting="witness")
+    let_time_pass(conn, 61, reporting="witness")
     fate = "will move to the dead letter queue, with no attempt left, within about"
     assert fate in call(conn, "explain_job", job_id=job_id)[0]["detail"]
     assert fate in value(conn, "select value from mdm.job_warnings() where name = 'vanished_runner'")

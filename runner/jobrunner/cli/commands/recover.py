@@ -11,7 +11,7 @@ from jobrunner.cli.output import show
 from jobrunner.cli.session import open_session
 from jobrunner.db.queries.effects import jobs_of_runners
 from jobrunner.db.queries.inspect import is_standby
-from jobrunner.db.queries.operator import job_runners, still_silent, vanished_runner, vanished_runners
+from jobrunner.db.queries.operator import runners_to_recover, still_silent, vanished_runner, vanished_runners
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import JobrunnerError, UsageError
 from jobrunner.formatting import process
@@ -33,7 +33,7 @@ def recover(
     with open_session(dsn, "mdm_admin") as session:
         if session.run(is_standby()):
             raise JobrunnerError("this server is a standby, which does not know the runners: connect to the primary")
-        listed = session.run(vanished_runners() if every else job_runners())
+        listed = session.run(vanished_runners() if every else runners_to_recover())
         found = listed if every else [vanished_runner(listed, name) for name in dict.fromkeys(runners or ())]
         say_none(found, "no runner has vanished")
         jobs = jobs_text(sum(each.running for each in found))
@@ -43,7 +43,8 @@ def recover(
             warn_of_effects(effects_of(session, "recover", job_ids))
         risk = " If a runner is still alive, they may run twice."
         if yes or not found or agreed(session, "recover", job_ids, f"recover {jobs} of {names}", risk):
-            runner_ids, notes = still_silent(session.run(job_runners()), [each.runner_id for each in found])
+            listed = session.run(runners_to_recover())
+            runner_ids, notes = still_silent(listed, [each.runner_id for each in found])
             for note in notes:
                 typer.echo(note, err=True)
             outcomes = [row for each in runner_ids for row in session.run(recover_runner(each, crashed=True))]
