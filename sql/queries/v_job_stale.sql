@@ -10,7 +10,19 @@ select r.id, r.job_kind, r.tenant_id, r.claimed_by, r.silent_for, r.stale_ttl,
   r.tenant_name
 from mdm.v_job_running r
 join mdm.aa_job j on j.id = r.id
-left join lateral (select f.pid, f.pid is null as is_prepared from mdm.find_holders(j.xmax) f (pid)) h on true
+left join lateral (
+  select f.pid, f.pid is null as is_prepared
+  from (
+    select mdm.find_holders(j.xmax)
+    union
+    -- try_finish_job locks the row in a subtransaction that has ended, so it leaves this lock as a sign.
+    select (l.held).pid
+    from (select pg_catalog.pg_lock_status() as held) l
+    where (l.held).locktype = 'advisory'
+      and (l.held).database = (select d.oid from pg_catalog.pg_database d where d.datname = current_database())
+      and (l.held).classid = 1835298150
+      and (l.held).objid = pg_catalog.hashint8(j.id)::oid
+      and (l.held).objsubid = 2) f (pid)) h on true
 -- Without the limit, the planner expects 100 sessions for each holder, and the estimated cost triggers JIT.
 left join lateral (select pg_catalog.pg_stat_get_activity(h.pid) as session where h.pid is not null limit 1) a on true
 where mdm.require_isolation()

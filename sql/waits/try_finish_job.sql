@@ -37,6 +37,9 @@ begin
     when others then
       return 'rejected';
   end;
+  -- pg_locks no longer lists the block's transaction ID, which locks the job. This lock shows v_job_stale the session
+  -- instead, and blocks nobody.
+  perform pg_try_advisory_xact_lock_shared(1835298150, hashint8(p_job_id));  -- mdmf in ASCII
   return 'done';
 end
 $$;

@@ -59,6 +59,22 @@ def test_v_job_stale_names_all_who_hold_a_row_that_had_heartbeats(
     assert [row["held_by_pid"] for row in rows(conn, "select * from mdm.v_job_stale")] == [None]
 
 
+def test_v_job_stale_names_a_session_that_has_finished_the_job_and_not_committed(
+    conn: Connection, connect: Callable[..., Connection]
+) -> None:
+    """A runner's host can vanish between `ctx.finish` and the commit."""
+    held, free = make_job(conn, "running"), make_job(conn, "running")
+    for each in (held, free):
+        age(conn, each["id"])
+    holder = connect(autocommit=False)
+    answers = [value(holder, "select mdm.try_finish_job(%s, %s)", held["id"], held["lease_no"]) for _ in range(2)]
+    assert answers == ["unwritten", "done"]
+    holders = "select held_by_pid, held_state from mdm.v_job_stale order by id"
+    assert conn.execute(holders).fetchall() == [(holder.info.backend_pid, "idle in transaction"), (None, None)]
+    holder.rollback()
+    assert conn.execute(holders).fetchall() == [(None, None), (None, None)]
+
+
 def test_v_job_history_is_a_timeline(conn: Connection) -> None:
     job_id = enqueue(conn)
     fail(conn, claim_one(conn), "boom", retryable=False)
