@@ -107,8 +107,7 @@ READABLE = """
     where relnamespace = 'mdm'::regnamespace and relowner::regrole::text ~ '^mdm_' and relkind in ('r', 'v')
       and has_table_privilege(oid, 'select')"""
 SECRETS = f"classified|{b'classified'.hex()}|Y2xhc3NpZmllZ|Süd"  # also as bytea, and in base64
-# try_finish_job answers "rejected" where other functions raise an error.
-NOTHING = (None, False, 0, "", [], {}, "rejected")
+NOTHING = (None, False, 0, "", [], {})
 
 
 @pytest.fixture(scope="module")
@@ -230,7 +229,8 @@ def test_application_sees_and_changes_nothing_of_another_tenant(platform, has_te
             if re.search(SECRETS if is_echo else f"{SECRETS}|{neighbour.id}", str(result)):
                 faults.append((statement, "shows", result))
             names_a_job = re.search(r"[(\[]\d+::bigint", statement) and not isinstance(result, str)
-            if names_a_job and any(cell not in NOTHING for row in result for cell in row):
+            nothing = ("rejected",) if "try_finish_job" in statement else NOTHING  # its answer instead of an error
+            if names_a_job and any(cell not in nothing for row in result for cell in row):
                 faults.append((statement, "knows the job", result))
             if (after := neighbour.rows()) != before:
                 faults.append((statement, "changes", after ^ before))
