@@ -288,6 +288,56 @@ def test_commit_on_the_way_out_of_a_wait_keeps_the_step(run, conn, engine):
     assert marks(conn) == 0
 
 
+def test_job_finishes_on_the_connection_of_its_steps(conn, dsn, engine, job_id):
+    def handler(job, ctx):
+        with engine.begin() as connection:
+            step(ctx, connection, book)
+            ctx.finish(connection)
+
+    drain(dsn, {KIND: handler})
+    assert job(conn, job_id)["status"] == "done"
+    assert totals(conn) == [1, 2]
+
+
+def test_commit_of_a_connection_is_recorded_once_for_all_its_steps(conn, dsn, engine, job_id, monkeypatch):
+    unmark = JobContext._unmark_steps
+    counts = []
+    monkeypatch.setattr(JobContext, "_unmark_steps", lambda ctx, each: counts.append(len(each)) or unmark(ctx, each))
+
+    def handler(job, ctx):
+        with engine.connect() as connection:
+            for totals in ([2, 3, 4], [5, 6]):
+                for total in totals:
+                    ctx.step(f"{total}", lambda n=total: connection.execute(insert(Invoice).values(total=n)).rowcount)
+                connection.commit()
+        ctx.sleep("embargo", 0)
+
+    drain(dsn, {KIND: handler})
+    assert job(conn, job_id)["status"] == "done"
+    assert counts == [3, 2]
+
+
+def test_committed_connection_that_is_never_closed_returns_to_its_pool(run, dsn):
+    engine = create_engine(url_of(dsn))
+
+    def book_and_commit(ctx):
+        connection = engine.connect()
+        step(ctx, connection, book)
+        connection.commit()
+
+    def handler(job, ctx):
+        book_and_commit(ctx)
+        return engine.pool.checkedout()
+
+    gc.disable()
+    try:
+        status = run(handler)
+    finally:
+        gc.enable()
+        engine.dispose()
+    assert (status.status, status.result) == ("done", 0)
+
+
 def test_job_finishes_in_the_session_of_its_steps(conn, dsn, engine, job_id):
     def handler(job, ctx):
         with Session(engine) as session, session.begin():

@@ -10,6 +10,8 @@ from jobrunner.client.queries import COUNT_WRITES, MAY_COUNT_WRITES
 MAY_COUNT: Final = "jobrunner.may_count"  # in the `info` of a connection
 FOLLOWER: Final = "jobrunner.follower"  # among its attributes
 
+type Owners = dict[str, Any]  # the watcher of each mark
+
 
 def is_autocommit(connection: Any) -> bool:
     if getattr(connection.connection, "autocommit", False) is True or connection._is_autocommit_isolation():
@@ -48,27 +50,34 @@ def has_written(connection: Any, before: int | None, *, is_suspect: bool) -> boo
     return is_suspect if after is None else after > (before or 0)
 
 
-def after_commit(connection: Any, callback: Callable[[], None]) -> None:
-    """Call a function when what the connection has written so far has committed. A rollback drops the function."""
+def report_at_commit(connection: Any, marks: Owners, report: Callable[[Owners], None]) -> None:
+    """Report marks when what the connection has written so far has committed. A rollback drops them."""
     if FOLLOWER not in vars(connection):
-        vars(connection)[FOLLOWER] = _Follower(connection)
-    vars(connection)[FOLLOWER].add(callback)
+        _Follower(connection, report)
+    vars(connection)[FOLLOWER].add(marks)
 
 
 class _Follower:
-    """Wraps a connection's methods, because its event "commit" comes before the commit, which may yet fail."""
+    """Wraps a connection's methods until it commits. Its event "commit" comes before the commit, which may yet fail."""
 
-    def __init__(self, connection: Any) -> None:
+    def __init__(self, connection: Any, report: Callable[[Owners], None]) -> None:
         self._connection = connection
-        self._callbacks: list[tuple[list[Any], Callable[[], None]]] = []  # with the levels that hold their writes
-        for name in ("_commit_impl", "_commit_twophase_impl"):
-            setattr(connection, name, partial(self._commit, getattr(connection, name)))
-        connection._release_savepoint_impl = partial(self._release, connection._release_savepoint_impl)
+        self._report = report
+        self._marks: list[tuple[list[Any], Owners]] = []  # with the levels that hold their writes
+        attributes = {
+            FOLLOWER: self,
+            "_commit_impl": partial(self._commit, connection._commit_impl),
+            "_commit_twophase_impl": partial(self._commit, connection._commit_twophase_impl),
+            "_release_savepoint_impl": partial(self._release, connection._release_savepoint_impl),
+        }
+        self._replaced = {name: vars(connection).get(name) for name in attributes}
+        vars(connection).update(attributes)
 
-    def add(self, callback: Callable[[], None]) -> None:
+    def add(self, marks: Owners) -> None:
         levels = self._levels()
-        self._callbacks = [each for each in self._callbacks if each[0][0] is levels[0]]
-        self._callbacks.append((levels, callback))
+        if self._marks and self._marks[0][0][0] is not levels[0]:  # their transaction has rolled back
+            self._marks.clear()
+        self._marks.append((levels, marks))
 
     def _levels(self) -> list[Any]:
         """Return the transaction and its open savepoints, the innermost last."""
@@ -81,14 +90,20 @@ class _Follower:
 
     def _release(self, release: Callable[[str], None], name: str) -> None:
         release(name)
-        for levels, _ in self._callbacks:
+        for levels, _ in self._marks:
             if getattr(levels[-1], "_savepoint", None) == name:
                 levels.pop()
 
     def _commit(self, commit: Callable[..., None], *arguments: Any) -> None:
-        callbacks, self._callbacks = self._callbacks, []
+        self._leave()
         still_open = self._levels()
         commit(*arguments)
-        for levels, callback in callbacks:
-            if levels[-1] in still_open:
-                callback()
+        kept = [marks for levels, marks in self._marks if levels[-1] in still_open]
+        self._report({mark: owner for marks in kept for mark, owner in marks.items()})
+
+    def _leave(self) -> None:
+        """The wrappers are reference cycles, which would keep a connection that is never closed from its pool."""
+        for name, earlier in self._replaced.items():
+            vars(self._connection).pop(name, None)
+            if earlier is not None:
+                setattr(self._connection, name, earlier)

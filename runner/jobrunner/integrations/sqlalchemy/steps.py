@@ -25,11 +25,11 @@ lazy from sqlalchemy.pool import Pool
 
 from jobrunner.execution.workflows.atomic_blocks import Marks, NewMark, Watcher
 from jobrunner.integrations.sqlalchemy.connections import (
-    after_commit,
     count_writes,
     has_written,
     is_autocommit,
     is_untouched,
+    report_at_commit,
 )
 from jobrunner.integrations.sqlalchemy.listeners import listen_to_class
 from jobrunner.integrations.sqlalchemy.uncommitted import enclosing, innermost
@@ -213,7 +213,7 @@ class Watch:
                 session.info[KEY].marks.setdefault(level, {})[new_mark(f"session {number}.{place}")] = self._watcher
         for number, (connection, plain) in enumerate(self.plain_uses()):
             if plain.has_written:
-                after_commit(connection, partial(_report, {new_mark(f"connection {number}"): self._watcher}))
+                report_at_commit(connection, {new_mark(f"connection {number}"): self._watcher}, _report)
 
 
 _begun: Final[ContextVar[tuple[ref[Any], ...]]] = ContextVar("sessions", default=())  # by this thread or task
@@ -348,7 +348,7 @@ def _on_end(session: Any, transaction: Any) -> None:
         for connection, own in _connections(transaction).items():
             # The session has joined this connection's transaction, whose owner may yet commit it or roll it back.
             if _outlasts(connection, watcher) if is_committed else own.is_active:
-                after_commit(connection, partial(_report, {mark: watcher}))
+                report_at_commit(connection, {mark: watcher}, _report)
                 marks.pop(mark, None)
     if is_committed:
         _report(marks)
