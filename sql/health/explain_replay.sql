@@ -23,7 +23,9 @@ begin
     cross join lateral (
       select a.* from mdm._notes_on_replay(j, c_sorted_ids) a
       union all
-      select 'members dead', m.* from mdm._dead_members(j.id, c_sorted_ids) m) n
+      select 'members dead', m.*
+      from mdm._dead_members(j.id, c_sorted_ids) m
+      where (select true from mdm.aa_job_wait w where w.job_id = j.id and w.wait_no = 0)) n
     where j.id = any (c_sorted_ids)
     order by j.id;
 end
