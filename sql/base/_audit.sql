@@ -92,7 +92,8 @@ begin
   return (
     select coalesce(jsonb_object_agg(e.key, case
         when exists (select from unnest(p_keys) k (key) where lower(k.key) = lower(e.key)) then '"[redacted]"'
-        else mdm._redact(e.value, p_keys, p_level + 1)
+        when jsonb_typeof(e.value) in ('object', 'array') then mdm._redact(e.value, p_keys, p_level + 1)
+        else e.value
       end), '{}')
     from jsonb_each(p_value) e);
 end

@@ -99,32 +99,69 @@ as $$
   select (mdm._shown_names(p_job_id, array[p_name], array[p_label], p_in_list))[1];
 $$;
 
--- Returns an idempotency key or lock key of a job without its secrets, or those of the jobs that may have built the
--- key: a workflow that waits for it, and the first job of its own workflow.
+-- Returns the jobs whose secrets may be in a key of this job: itself, a workflow that waits for it, and the first job
+-- of its own workflow. Most keys have none, and this test is much cheaper than masking, because the planner inlines it.
+-- It must miss no spelling that _secret_values has, so it also returns a job in any doubt, or with large inputs.
+create or replace function mdm._key_sources(p_job_id bigint, p_key text)
+returns table (id bigint)
+language sql
+stable
+parallel safe
+as $$
+  select j.id
+  from (
+    select p_job_id
+    union all
+    (select i.job_id from mdm.aa_job_wait_item i where i.child_id = p_job_id limit 3)
+    union all
+    select c.first_id from mdm.aa_job_continuation c where c.job_id = p_job_id) s (id)
+  cross join lateral (
+    select a.id, a.payload, a.context, (select k.redact from mdm.aa_job_kind k where k.job_kind = a.job_kind)
+    from mdm.aa_job a
+    where a.id = s.id
+    offset 0) j
+  where p_key <> '' and case when j.redact <> '{}' then p_key ~ E'[\\\\%+?\n]' or exists (
+    select
+    from (
+      select d.value, row_number() over ()
+      from (
+        values (j.payload), (j.context)
+        union all
+        select t.value from mdm.aa_job_step t where t.job_id = j.id
+        union all
+        select w.outcomes from mdm.aa_job_wait w where w.job_id = j.id) d (value)) i (input, place)
+    where case when i.place > 50 or pg_column_size(i.input) > 65536 then true else exists (
+      select
+      from jsonb_path_query(i.input, 'strict $.** ? (@.type() == "object")') o (value)
+      cross join lateral jsonb_object_keys(o.value) k (key)
+      cross join lateral jsonb_path_query(
+        case when exists (select from unnest(j.redact) r (key) where lower(r.key) = lower(k.key))
+          then o.value -> k.key end,
+        'strict $.** ? (@.type() == "string" && @ != "" || @.type() == "number" && @.abs() < 1e100)') v (value)
+      cross join lateral left(v.value #>> '{}', 255) b (text)
+      -- A number may have lost its last zeros, and an address may be in another case.
+      where strpos(p_key, rtrim(mdm._value_start(b.text), '0')) > 0
+        or (strpos(p_key, '@') > 0 and strpos(b.text, '@') > 0 and length(b.text) < 255)) end) end;
+$$;
+
+-- Returns an idempotency key or lock key of a job without the secrets of the jobs that may have built it.
 create or replace function mdm._shown_key(p_job_id bigint, p_key text, p_in_list boolean default false)
 returns text
 language plpgsql
 stable
 parallel safe
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
 as $$
 declare
-  c_most_parents constant int := 3;
   v_key text := p_key;
   v_source_id bigint;
 begin
   if p_key is null then
     return null;
   end if;
-  foreach v_source_id in array array(
-    select s.id
-    from (
-      select p_job_id
-      union all
-      (select i.job_id from mdm.aa_job_wait_item i where i.child_id = p_job_id limit c_most_parents)
-      union all
-      select c.first_id from mdm.aa_job_continuation c where c.job_id = p_job_id) s (id)
-    where mdm._has_redaction(s.id))
-  loop
+  foreach v_source_id in array array(select s.id from mdm._key_sources(p_job_id, p_key) s) loop
     v_key := mdm._shown_name(v_source_id, v_key, null, p_in_list);
   end loop;
   return v_key;

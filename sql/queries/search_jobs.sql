@@ -23,12 +23,12 @@ language plpgsql
 stable
 security definer
 set search_path = pg_catalog, pg_temp
+set enable_seqscan = off
 set jit = off
 as $$
 declare
   v_budget interval := coalesce(p_budget, '2 seconds');
   v_filter jsonb := mdm._parse_search(p_filter);
-  v_has_keys boolean := v_filter -> 'omit_keys' is distinct from 'true';
 begin
   perform mdm.require_isolation();
   perform mdm._check_limit(p_limit, 'Use p_before to read more jobs page by page.');
@@ -40,11 +40,14 @@ begin
   return query
     select s.job_id, s.job_kind, s.tenant_id, s.tenant_name, s.status, case when s.job_id is not null then s.at end,
       s.duration, s.attempts, s.max_attempts,
-      case when v_has_keys then mdm._shown_key(s.job_id, s.idempotency_key, true) end,
-      case when v_has_keys then mdm._shown_key(s.job_id, s.lock_key, true) end,
+      case when m.needs_mask then mdm._shown_key(s.job_id, s.idempotency_key, true) else s.idempotency_key end,
+      case when m.needs_mask then mdm._shown_key(s.job_id, s.lock_key, true) else s.lock_key end,
       s.arguments, s.last_error, s.key
     from mdm._scan_jobs(v_filter, coalesce(p_limit, 50), p_before,
-      p_max_jobs => null, p_deadline => clock_timestamp() + v_budget, p_with_arguments => true) s;
+      p_max_jobs => null, p_deadline => clock_timestamp() + v_budget, p_with_arguments => true) s
+    cross join lateral (
+      select exists (select from mdm._key_sources(s.job_id, concat(s.idempotency_key, s.lock_key)))
+      offset 0) m (needs_mask);
 end
 $$;
 
@@ -57,6 +60,5 @@ comment on function mdm.search_jobs(jsonb, int, jsonb, interval) is
   'workflow''s ID, optionally with the name of its wait); job_ids (an array); delayed (true '
   'for pending jobs that are not yet due); retrying (true for those of them that have failed). Redacted values never '
   'match. Jobs are ordered as in list_jobs, or newest first with idempotency_key, batch, parent or job_ids. '
-  'omit_keys: true returns NULL for both keys, which saves masking them. '
   'The search stops after about p_budget (at most 1 minute); a final row without job_id then means that more '
   'jobs remain. To continue, pass the last row''s key as p_before. Raises MJ005 for an invalid argument.';

@@ -20,7 +20,11 @@ begin
   perform mdm.require_isolation();
   if p_job_id is not null then
     return (
-      select mdm._shown_key(j.id, p_key, true)
+      select (
+        -- v_job_dlq reads a job's whole payload anyway, so its key is not hidden for that payload's size.
+        select case when count(*) = 0 then p_key
+          else mdm._shown_key(j.id, p_key, j.status <> 'dlq' or bool_or(s.id <> j.id)) end
+        from mdm._key_sources(j.id, p_key) s)
       from mdm.aa_job j
       where j.id = p_job_id and (p_key in (j.idempotency_key, j.lock_key)) is true);
   end if;

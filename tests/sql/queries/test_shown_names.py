@@ -1,5 +1,8 @@
 """Names and keys are masked for operators, who can still act on them. Everybody else gets them as they are."""
 
+import json
+import secrets
+
 import pytest
 from psycopg.types.json import Jsonb
 
@@ -115,7 +118,42 @@ def test_keys_without_secrets_stay_as_they_are(conn):
     enqueue(conn, "parent", {"email": ADA}, idempotency_key="100% + more", lock_key="order-7")
     [job] = call(conn, "search_jobs")
     assert (job["idempotency_key"], job["lock_key"]) == ("100% + more", "order-7")
-    assert call(conn, "search_jobs", filter=Jsonb({"omit_keys": True}))[0]["lock_key"] is None
+
+
+@pytest.mark.parametrize(
+    ("payload", "spelling"),
+    [
+        ({"rows": [{"EMAIL": {"work": [BOB]}}]}, BOB),
+        ({"email": BOB}, BOB.upper()),
+        ({"email": BOB}, "bob%40example.org"),
+        ({"email": "bob smith"}, "bob+smith"),
+        ({"email": "b\u00f6b smith"}, "b?b smith"),
+        ({"email": 'bob "b" smith'}, r"bob \"b\" smith"),
+        ({"email": "long " * 20}, "long " * 8),
+        ({"email": 4711000}, "4711000"),
+        ('{"email": 4711.50}', "4711.5"),
+    ],
+)
+def test_quick_test_of_a_key_misses_no_spelling(conn, payload, spelling):
+    make_kind(conn, "parent", redact=["email"])
+    text = payload if isinstance(payload, str) else json.dumps(payload)
+    conn.execute("select mdm.enqueue_job('parent', %s, p_idempotency_key => %s)", [text, f"for {spelling}"])
+    fail(conn, claim_one(conn, "parent"), retryable=False)
+    assert call(conn, "search_jobs")[0]["idempotency_key"] == "for [redacted]"
+    assert value(conn, "select idempotency_key from mdm.v_job_dlq") == "for [redacted]"
+
+
+def test_key_without_a_secret_needs_no_masking(conn):
+    make_kind(conn, "parent", redact=["token"])
+    job_id = enqueue(conn, "parent", {"to": BOB, "order": 7, "token": ["", "zq7kx9vw"]})
+    assert rows(conn, "select * from mdm._key_sources(%s, %s)", job_id, f"order 7 of {BOB}") == []
+
+
+def test_dead_job_with_a_large_payload_is_found_by_its_key(conn):
+    make_kind(conn, "parent", redact=["attachment"])
+    enqueue(conn, "parent", {"attachment": secrets.token_urlsafe(100_000)}, idempotency_key="invoice-7")
+    fail(conn, claim_one(conn, "parent"), retryable=False)
+    assert value(conn, "select idempotency_key from mdm.v_job_dlq") == "invoice-7"
 
 
 def test_cool_down_of_a_masked_key_ends_alone(conn):

@@ -58,7 +58,7 @@ def search(
     terms = {"text": text, "idempotency_key": key, "lock_key": lock_key, "payload": _payload(field), "status": status}
     filter = make_filter(kind, tenant, task=task)
     filter |= {name: term for name, term in terms.items() if term is not None}
-    call = search_jobs(filter, limit=limit, before=page_key(next_key), budget_seconds=BUDGET_SECONDS, with_keys=True)
+    call = search_jobs(filter, limit=limit, before=page_key(next_key), budget_seconds=BUDGET_SECONDS)
     with open_session(dsn, "mdm_monitor") as session:
         warn_of_unknown_kind(session, kind)
         rows = session.run(call)
