@@ -2,7 +2,12 @@
 create or replace view mdm.v_job_dlq with (security_barrier = true) as
 select j.id, j.job_kind, j.tenant_id, j.attempts, j.max_attempts, j.completed_at, j.last_error,
   mdm._redact(j.payload, coalesce(k.redact, '{}'), 0) as payload,
-  j.priority, case when j.idempotency_key is not null then mdm.show_key(j.id, j.idempotency_key) end as idempotency_key,
+  j.priority,
+  -- Without a kind that redacts, only a workflow can have put a secret into the key.
+  case when j.idempotency_key is not null and (k.redact <> '{}'
+      or (select true from mdm.aa_job_wait_item i where i.child_id = j.id limit 1)
+      or (select true from mdm.aa_job_continuation c where c.job_id = j.id))
+    then mdm.show_key(j.id, j.idempotency_key) else j.idempotency_key end as idempotency_key,
   mdm._redact(j.context, coalesce(k.redact, '{}'), 0) as context,
   j.claimed_by, j.recoveries, j.created_at,
   (select t.name from mdm.aa_tenant t where t.id = j.tenant_id) as tenant_name,

@@ -92,6 +92,9 @@ def test_keys_of_children_are_masked_and_cannot_be_spelled_out(conn, parent):
     child = claim_one(conn)
     assert child["idempotency_key"] == f"mail {ADA}"
     assert call(conn, "show_job", job_id=child["id"])[0]["idempotency_key"] == "mail [redacted]"
+    assert (
+        call(conn, "search_jobs", filter=Jsonb({"job_ids": [child["id"]]}))[0]["idempotency_key"] == "mail [redacted]"
+    )
     assert found(conn, text="mail") == [child["id"]]
     assert found(conn, text="mail o") == []
     assert found(conn, text=f"mail {ADA}") == [child["id"]]
@@ -99,6 +102,9 @@ def test_keys_of_children_are_masked_and_cannot_be_spelled_out(conn, parent):
     assert name == value(conn, "select name from mdm.v_job_wait") == "send [redacted] #1"
     assert found(conn, parent=parent["id"], wait=name) == [child["id"]]
     assert value(conn, "select mdm.show_key(%s, %s)", child["id"], f"guess {ADA}") is None
+    fail(conn, child, retryable=False)
+    assert value(conn, "select idempotency_key from mdm.v_job_dlq") == "mail [redacted]"
+    assert ADA.partition("'")[2] not in str(rows(conn, "select detail from mdm.v_job_audit"))
 
 
 def test_key_stays_masked_when_the_workflow_continues_without_the_value(conn, parent):
