@@ -131,3 +131,18 @@ def test_correction_shows_the_value_and_its_jobs_and_keeps_a_colleagues(admin, c
     assert f"Signal corrected: price, by {ADMIN}" in text
     assert "corrected meanwhile" in admin.post("/act/correct-signal", **stale, value="100").text
     assert call(conn, "get_signal", key="price")[0]["value"] == 10
+
+
+def test_signal_with_a_masked_key_is_corrected_from_its_page(admin, conn):
+    make_kind(conn, "parent", redact=["email"])
+    tenant, key = make_tenant(conn, "Acme"), "price for ada@example.org"
+    wait(conn, start_parent(conn, payload={"email": "ada@example.org"}, tenant_id=tenant), {"signal": key})
+    call(conn, "send_signal", key=key, value=Jsonb("ten"), tenant_id=tenant)
+    job, _ = resume(conn)
+    fail(conn, job, retryable=False)
+    path = href(admin, f"/jobs/{job['id']}", "Correct")
+    assert 'Present value "ten"' in admin.text(path)
+
+    admin.post("/act/correct-signal", **admin.form(path), value="10")
+    assert f"Signal corrected: price for [redacted], by {ADMIN}" in admin.text(f"/jobs/{job['id']}")
+    assert call(conn, "get_signal", key=key, tenant_id=tenant)[0]["value"] == 10
