@@ -13,6 +13,7 @@ from typing import (
     Final,
     Literal,
     NewType,
+    NoDefault,
     NoExtraItems,
     NotRequired,
     ReadOnly,
@@ -54,7 +55,8 @@ def _global_names(owner: Any) -> dict[str, Any]:
     if not isinstance(owner, type | TypeAliasType):
         return getattr(inspect.unwrap(owner), "__globals__", {})
     modules = [sys.modules.get(each.__module__) for each in getattr(owner, "__mro__", [owner])]
-    return {name: value for module in reversed(modules) if module for name, value in vars(module).items()}
+    names = {name: value for module in reversed(modules) if module for name, value in vars(module).items()}
+    return {owner.__name__: owner} | names  # one that is defined in a function may name itself
 
 
 def require_resolved(hint: Any) -> None:
@@ -91,9 +93,10 @@ def _behind(hint: Any) -> list[Any]:
 def aliased_by(alias: Any) -> Any:
     """Return what a `type` statement stands for. Raises NameError."""
     try:
-        return alias.__value__
+        value = alias.__value__
     except NameError:
-        return evaluated(call_evaluate_function(alias.evaluate_value, Format.FORWARDREF), alias)
+        value = call_evaluate_function(alias.evaluate_value, Format.FORWARDREF)
+    return evaluated(value, alias)  # it may have names in quotes
 
 
 def class_hints(hint: Any) -> dict[str, Any]:
@@ -151,8 +154,8 @@ def substituted(hint: Any, generic: Any) -> Any:
     """Replace type variables: `list[T]` within `Box[date]` becomes `list[date]`."""
     arguments: dict[Any, Any] = {}
     for variable, given in zip(getattr(get_origin(generic), "__parameters__", ()), get_args(generic), strict=False):
-        # A default may name an earlier variable.
-        arguments[variable] = _replaced(given, arguments) if given is variable.__default__ else given
+        is_default = given is getattr(variable, "__default__", NoDefault)  # an alias's `*Ts` has no such attribute
+        arguments[variable] = _replaced(given, arguments) if is_default else given  # it may name an earlier variable
     return _replaced(hint, arguments)
 
 

@@ -52,6 +52,7 @@ def application(request, monkeypatch):
     [
         "type Value = Decimal",
         "type Value = Sequence[Decimal] | None",
+        "type Value = list['Decimal']",
         "type Inner = Decimal\ntype Value = dict[str, Annotated[Inner, []]]",
         "type Inner = Decimal\nValue = NewType('Value', Inner)",
         "@dataclass\nclass Value:\n    price: Decimal",
@@ -89,6 +90,8 @@ DAY = date(2100, 1, 31)
         ("type Value = Mapping[str, Sequence[date]]", {"days": [DAY]}),
         ("type Many[T] = Sequence[T]\ntype Value = dict[Literal['days'], Many[date]]", {"days": [DAY]}),
         ("type Value = date | Mapping[str, Sequence[Value]]", {"days": [DAY]}),
+        ("type Value = date | dict[str, list['Value']]", {"days": [DAY]}),
+        ("type Row[*Ts] = tuple[*Ts]\ntype Value = dict[str, list[date]] | Row[int, str]", {"days": [DAY]}),
         ("class Value(TypedDict):\n    days: Sequence[date]", {"days": [DAY]}),
         ("@dataclass\nclass Value:\n    log: ClassVar[Logger]\n    days: Sequence[date]", {"days": [DAY]}),
         ("class Logs:\n    log: Logger\n@dataclass\nclass Value(Logs):\n    days: list[date]", {"days": [DAY]}),
@@ -99,6 +102,20 @@ def test_type_that_restores_nothing_may_be_undefined(application, definition, ex
     billing = application(definition + HANDLER)
     call(billing.jobs["bill"], {"value": {"days": ["2100-01-31"]}})
     assert [getattr(each, "__dict__", each) for each in billing.received] == [expected]
+
+
+@pytest.mark.parametrize("definition", ["type Value = list[Decimal]", "type Value = list['Decimal']"])
+def test_lazy_import_is_enough(application, definition):
+    billing = application("lazy from decimal import Decimal\n" + definition + HANDLER)
+    call(billing.jobs["bill"], {"value": ["9.90"]})
+    assert billing.received == [[Decimal("9.90")]]
+
+
+def test_alias_in_a_function_may_name_itself_in_quotes(application):
+    local = "def local():\n    type Days = date | list['Days']\n    return Days\nValue = local()"
+    billing = application(local + HANDLER)
+    call(billing.jobs["bill"], {"value": [["2100-01-31"]]})
+    assert billing.received == [[[DAY]]]
 
 
 def test_class_may_be_defined_after_its_handler(application):
