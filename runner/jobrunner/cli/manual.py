@@ -19,6 +19,7 @@ FOR_CONTRIBUTORS: Final = ("docs/development/", "docs/example/")
 HISTORY: Final = ("CHANGELOG.md", "docs/reference/older-upgrades.md", "docs/reference/spec-map.md")
 _HEADING_OR_CODE: Final = re.compile(r"^```.*?^```$|^(#+) ([^\n]+)$", re.MULTILINE | re.DOTALL)
 _LINK_OR_CODE: Final = re.compile(r"^```.*?^```$|\]\((?!\w+:)([^\s)#]*)(#[^\s)]*)?\)", re.MULTILINE | re.DOTALL)
+_LINK_TARGET: Final = re.compile(r"\]\([^\s)]*\)")
 _COMMENT: Final = re.compile(r"^<!--.*-->\n+", re.MULTILINE)
 
 
@@ -60,34 +61,39 @@ def contents() -> str:
 
 def is_address(word: str) -> bool:
     """Return whether this is meant as a path in the manual, rather than as a word to search for."""
-    return "docs/" in word or ".md" in word or f"docs/{word}" in files()
+    return bool(re.search(r"docs/|\.md\b", word)) or f"docs/{word}" in files()
 
 
 def read(address: str) -> str:
     """Return a file, or one section of a page with its subsections. Raises UsageError."""
     name, _, anchor = address.strip("'\"`()<>.,:;").partition("#")  # a message's punctuation is often pasted too
-    page = next((each for each in (name, f"docs/{name}") if each in files()), None)
-    if page is None:
-        raise UsageError(f"the manual has no page {name}: `jobrunner docs` lists the pages")
+    page = _find(name)
     if not anchor:
         return _text(page)
-    text = "".join(section.text for section in _below(anchor, sections(page)))
+    text = "".join(section.text for section in _below(anchor.lower(), sections(page)))
     if not text:
         raise UsageError(f"{page} has no section #{anchor}: `jobrunner docs {page}` prints the whole page")
     return text
 
 
 def search(words: Sequence[str]) -> list[Section]:
-    """Return the sections that have all of the words, the best match first."""
-    wanted = " ".join(words).casefold().split()
+    """Return the sections that have all of the words, the best match first.
+
+    A word matches from its start, so "rate" finds "rates" and "max_rate", but not "migrate".
+    """
+    starts = [r"(?<![a-z])" * word[0].isalpha() + re.escape(word) for word in " ".join(words).split()]
+    wanted = [re.compile(each, re.IGNORECASE) for each in starts]
+
+    def mentions(section: Section) -> int:
+        text = _LINK_TARGET.sub("", section.text)
+        return min(len(word.findall(text)) for word in wanted)
 
     def rank(section: Section) -> tuple[bool, int, int]:
-        in_title = sum(word in f"{section.page} {section.heading}".casefold() for word in wanted)
-        return section.page in HISTORY, -in_title, -min(section.text.casefold().count(word) for word in wanted)
+        in_title = sum(bool(word.search(f"{section.page} {section.heading}")) for word in wanted)
+        return section.page in HISTORY, -in_title, -mentions(section)
 
     pages = [page for page in files() if page.endswith(".md") and page != CONTENTS]
-    every = (section for page in pages for section in sections(page))
-    return sorted((each for each in every if all(word in each.text.casefold() for word in wanted)), key=rank)
+    return sorted(filter(mentions, (section for page in pages for section in sections(page))), key=rank)
 
 
 def sections(page: str) -> list[Section]:
@@ -99,6 +105,16 @@ def sections(page: str) -> list[Section]:
         Section(page, len(match[1]), match[2], text[match.start() : end])
         for match, end in zip(headings, ends, strict=False)  # a file without headings has no sections
     ]
+
+
+def _find(name: str) -> str:
+    """Return the file whose path ends with this name, which may lack `.md`. Raises UsageError."""
+    found = [each for each in files() if f"/{each}".endswith((f"/{name}", f"/{name}.md"))]
+    if not found:
+        raise UsageError(f"the manual has no page {name}: `jobrunner docs` lists the pages")
+    if len(found) > 1:
+        raise UsageError(f"several pages have the name {name}: use {' or '.join(found)}")
+    return found[0]
 
 
 def _below(anchor: str, of_page: Sequence[Section]) -> Iterator[Section]:

@@ -29,6 +29,11 @@ def test_address_prints_only_its_section_however_it_was_pasted(typed):
     assert re.findall(r"^#+ (.*)", docs(typed), re.MULTILINE) == ["RunnerVanished"]
 
 
+@pytest.mark.parametrize("typed", ["alerts.md#RunnerVanished", "docs/operate/alerts#runnervanished"])
+def test_address_may_be_typed_from_memory(typed):
+    assert docs(typed) == docs(ADDRESS)
+
+
 def test_section_includes_its_subsections():
     printed = docs("docs/operate/upgrades.md#checklists")
     assert re.findall(r"^## (.*)", printed, re.MULTILINE) == ["Checklists"]
@@ -62,6 +67,12 @@ def test_search_lists_the_sections_that_have_every_word():
     assert all("pgbouncer" in (text := docs(address).lower()) and "transaction" in text for address in addresses)
 
 
+def test_search_skips_the_middle_of_a_word_and_the_target_of_a_link():
+    texts = [re.sub(r"\]\(\S*?\)", "", section.text) for section in manual.search(["rate"])]
+    assert texts
+    assert all(re.search(r"(\b|_)rate", text, re.IGNORECASE) for text in texts)
+
+
 def test_search_takes_an_option_as_a_word():
     assert "docs/operate/runners.md" in docs("--grace")
 
@@ -72,6 +83,7 @@ def test_search_takes_an_option_as_a_word():
         ("docs/operate/nowhere.md", 2, "`jobrunner docs` lists the pages"),
         ("docs/../pyproject.toml", 2, "`jobrunner docs` lists the pages"),
         ("docs/operate/alerts.md#nowhere", 2, "`jobrunner docs docs/operate/alerts.md` prints the whole page"),
+        ("rate-limits.md", 2, "use docs/reference/rate-limits.md or docs/write-jobs/rate-limits.md"),
         ("zzyzx", 1, "try fewer"),
     ],
 )
