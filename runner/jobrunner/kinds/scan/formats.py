@@ -66,6 +66,13 @@ class Stream:
     def unread(self, piece: bytes) -> None:
         self._buffer = piece + self._buffer
 
+    def skip_zeros(self) -> bool:
+        """Pass over zero bytes, and return whether there were any."""
+        has_zeros = self.peek(1) == b"\0"
+        while self.peek(1) == b"\0":
+            self._buffer = self._buffer.lstrip(b"\0")
+        return has_zeros
+
     def take(self, size_bytes: int) -> Iterator[bytes]:
         while size_bytes and (piece := self.read(min(size_bytes, PIECE_BYTES))):
             size_bytes -= len(piece)
@@ -148,6 +155,8 @@ def decompressed(stream: Stream) -> Iterator[bytes]:
                 yield from unpacked(stream, lzma.LZMADecompressor(memlimit=XZ_MEMORY_BYTES))
         except (zlib.error, OSError, lzma.LZMAError) as error:
             raise ScanRefused(f"a compressed file cannot be unpacked: pack it again with gzip ({error})") from error
+        if stream.skip_zeros() and is_compressed(stream.peek(HEAD_BYTES)):
+            raise ScanRefused("clamd skips a compressed stream that follows padding: repack the file with gzip")
     yield from _trailing(stream)
 
 

@@ -179,6 +179,13 @@ def test_operator_who_accepts_encrypted_archives_accepts_locked_documents():
         assert scan(lenient, OFFICE["xlsx"][0]) is None
 
 
+def test_gzip_stream_after_padding_is_refused_but_padding_alone_is_not(clamd):
+    padded = gzip.compress(HARMLESS) + bytes(100_000)
+    assert scan(clamd, padded) is None
+    with pytest.raises(ScanRefused, match="follows padding"):
+        scan(clamd, padded + gzip.compress(HARMLESS))
+
+
 def test_bzip2_streams_that_clamd_skips_are_refused(clamd):
     with pytest.raises(ScanRefused, match="only the first of a bzip2 file's streams"):
         scan(clamd, bz2.compress(HARMLESS) * 2)
