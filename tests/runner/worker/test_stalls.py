@@ -108,7 +108,7 @@ def test_commit_that_waits_for_a_standby_stops_the_claims(migrated_server, conne
 
 
 @contextmanager
-def held_up(conn, dsn, connect, lock):
+def held_up(conn, dsn, connect, lock, on_locked=lambda: None):
     """Let four jobs end while another transaction holds a lock."""
     may_end = threading.Event()
     handlers = {**HANDLERS, "fails": lambda job, ctx: may_end.wait() / 0}
@@ -119,6 +119,7 @@ def held_up(conn, dsn, connect, lock):
         other = connect()
         with other.transaction():
             other.execute(lock)
+            on_locked()
             may_end.set()
             yield runner
         eventually(lambda: statuses(conn).get("dlq") == 4 and runner.pool.ready and not value(conn, WARNED))
@@ -133,11 +134,19 @@ def test_locked_table_that_only_outcomes_need_slows_the_claims(conn, dsn, connec
 
 
 @pytest.mark.slow
-def test_outcomes_that_wait_for_row_locks_do_not_count(conn, dsn, connect, impatient, monkeypatch):
+@pytest.mark.parametrize("waiters", [4, 0], ids=["behind another waiter", "first in line"])
+def test_outcomes_that_wait_for_row_locks_do_not_count(conn, dsn, connect, impatient, monkeypatch, waiters):
     verdicts = []
-    judge = completer._timed_out_without_row_lock
-    monkeypatch.setattr(completer, "_timed_out_without_row_lock", lambda e: verdicts.append(judge(e)) or verdicts[-1])
-    with held_up(conn, dsn, connect, "select from mdm.aa_job for update") as runner:
+    judge = completer._holds_up_all_outcomes
+    monkeypatch.setattr(completer, "_holds_up_all_outcomes", lambda *a: verdicts.append(judge(*a)) or verdicts[-1])
+    waiting = "select count(*) from pg_stat_activity where datname = current_database() and query ~ 'for share$'"
+
+    def queue_up():
+        for [job_id] in conn.execute("select id from mdm.aa_job limit %s", [waiters]).fetchall():
+            connect().pgconn.send_query(b"select from mdm.aa_job where id = %d for share" % job_id)
+        eventually(lambda: value(conn, f"{waiting} and wait_event = 'transactionid'") == waiters)
+
+    with held_up(conn, dsn, connect, "select from mdm.aa_job for update", queue_up) as runner:
         eventually(lambda: len(verdicts) >= 8)
         assert not any(verdicts)
         assert runner.pool.ready
