@@ -9,7 +9,7 @@ from time import monotonic
 from typing import Any, Final
 
 from jobrunner.logs import event
-from jobrunner.platforms import reopen_without_waiting, wait_for_sockets
+from jobrunner.platforms import after_fork, reopen_without_waiting, wait_for_sockets
 
 PATIENCE_SECONDS: Final = 10.0
 CHUNK_BYTES: Final = 4096  # a pipe that has any room takes so many without waiting, and keeps them together
@@ -25,6 +25,7 @@ class PatientWriter:
         # Another process can take the room that this one has just seen, so it is safer to write without waiting. The
         # stream itself must keep blocking, because other programs share it.
         self._twin = reopen_without_waiting(self._descriptor)
+        after_fork(self.close)  # a child that closes its descriptors would give the twin's number to another file
         self._original = os.fstat(self._descriptor)
         self._is_dropping = False
         self._is_mid_line = False

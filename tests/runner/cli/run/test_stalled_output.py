@@ -7,6 +7,7 @@ import pty
 import re
 import socket
 import subprocess
+import sys
 import tty
 from contextlib import ExitStack
 
@@ -78,6 +79,27 @@ def test_every_line_is_written_or_counted(ends, monkeypatch, caplog):
         eventually(lambda: received.extend(read_all(reader)) or received.endswith(b"\nlast\n"))
         writer.report()
     assert received.count(line) + sum(each["lines"] for each in said(caplog, "output_discarded")) == LINES
+
+
+DETACHING = """
+import os
+from jobrunner.cli.run.stdout import managed_output
+
+with managed_output():
+    if os.fork() == 0:
+        os.closerange(3, 64)
+        files = [open("data", "ab") for _ in range(16)]
+        print("from the child", flush=True)
+        os._exit(0)
+    os.wait()
+"""
+
+
+@pytest.mark.slow
+def test_forked_child_that_closes_its_descriptors_prints_into_no_other_file(tmp_path):
+    ended = subprocess.run([sys.executable, "-c", DETACHING], cwd=tmp_path, capture_output=True, check=True)
+    assert (tmp_path / "data").read_bytes() == b""
+    assert ended.stdout == b"from the child\n"
 
 
 @pytest.fixture
