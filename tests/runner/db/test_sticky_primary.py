@@ -9,6 +9,7 @@ from psycopg.conninfo import make_conninfo
 from devkit import devserver
 from jobrunner.db.connect import Target, connect
 from jobrunner.db.primaries import ask_primary, hosts_of
+from jobrunner.kinds.index.ddl import DdlSettings, ddl_session
 from servers.cluster import running_server
 
 pytestmark = pytest.mark.slow
@@ -37,6 +38,8 @@ def test_new_connections_stay_with_the_primary():
         assert reached(dsn) == 1
         administer(first, "alter role app reset all")
         assert reached(dsn) == 1
+        with ddl_session(DdlSettings(dsn)), psycopg.connect(second.dsn("postgres")) as conn:
+            assert conn.execute("select 1 from pg_stat_activity where application_name = 'jobrunner ddl'").fetchone()
         assert reached(plain) == 0
         assert all(ask_primary(*each) for each in hosts_of(make_conninfo(dsn, user="postgres")).items())
         assert {reached(make_conninfo(dsn, load_balance_hosts="random")) for _ in range(40)} == {0, 1}
