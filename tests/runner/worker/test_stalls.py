@@ -147,7 +147,7 @@ def test_outcomes_that_wait_for_row_locks_do_not_count(conn, dsn, connect, impat
         eventually(lambda: value(conn, f"{waiting} and wait_event = 'transactionid'") == waiters)
 
     with held_up(conn, dsn, connect, "select from mdm.aa_job for update", queue_up) as runner:
-        eventually(lambda: len(verdicts) >= 8)
+        eventually(lambda: any(verdicts) or len(verdicts) >= 8)
         assert not any(verdicts)
         assert runner.pool.ready
         job_id = enqueue(conn, "plain")
