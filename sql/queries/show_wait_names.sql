@@ -4,7 +4,6 @@ returns table (wait_no int, name text)
 language plpgsql
 stable
 parallel safe
-rows 3
 security definer
 set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
