@@ -14,6 +14,8 @@ OF_WORKERS = """
     from pg_proc
     where pronamespace = 'mdm'::regnamespace and has_function_privilege('mdm_worker', oid, 'execute')"""
 
+NOT_DIRECT = f"{OF_WORKERS} and not has_function_privilege('direct', oid, 'execute')"
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", [LAST_WITHOUT_LATE_RESULTS], indirect=True)
@@ -46,6 +48,7 @@ def test_login_with_direct_grants_needs_no_new_ones(release, server_of, connect)
     conn.execute("grant select on mdm.v_job, mdm.v_job_counts, mdm.v_job_cool_down to direct")
     conn.execute(f"grant execute on routine {value(conn, OF_WORKERS)} to direct")
     CHECKOUT.run(dsn, "migrate")
+    assert value(conn, NOT_DIRECT) is None
     make_kind(conn, "child")
     job_id = enqueue(conn, "child")
     direct = make_conninfo(dsn, user="direct")
