@@ -85,7 +85,7 @@ GENERAL = {
     "'export', now() + interval '1 day'": "extend_pause",
     "'export', '{}'": "set_job_kind declare_job_kind set_shared_limit declare_shared_limit describe_application",
     "'export', 'queue', 1": "describe_handler",
-    "'{export}'": "job_kind_settings rate_limits locate_celery_tasks",
+    "'{export}'": "job_kind_settings rate_limits locate_celery_tasks find_jobs_left",
     """:tenant, 'export', '{"max_running": 0}'""": "set_tenant_limit",
     ":tenant, 'new'": "create_tenant",
     "'aa_audit_log', '1 day'": "set_retention",
