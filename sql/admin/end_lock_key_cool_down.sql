@@ -11,18 +11,26 @@ set search_path = pg_catalog, pg_temp
 set enable_seqscan = off
 set jit = off
 as $$
+declare
+  -- A masked key ends with the ID of a job that has it.
+  c_job_id constant bigint := substring(p_lock_key from '[[]redacted[]].* #([0-9]{1,18})$')::bigint;
+  v_lock_key text := p_lock_key;
 begin
   perform mdm.require_isolation();
   if coalesce(p_lock_key, '') = '' then
     raise exception using errcode = 'MJ005', message = 'the lock key is empty or NULL',
       hint = 'Pass a lock_key from mdm.v_job_cool_down. To end other cool-downs, use mdm.end_cool_down.';
   end if;
-  -- A masked key ends with the ID of a job that has it.
-  return mdm._end_cool_downs(p_name, p_tenant_id, null, coalesce((
-    select j.lock_key
-    from mdm.aa_job j
-    where j.id = substring(p_lock_key from '[[]redacted[]].* #([0-9]{1,18})$')::bigint), p_lock_key),
-    p_actor_principal_id);
+  if c_job_id is not null then
+    -- The job may have been deleted. Its cool-down counts only if the caller sees it.
+    v_lock_key := coalesce(
+      (select j.lock_key from mdm.aa_job j where j.id = c_job_id),
+      (select max(mdm._key_in_name(c.limit_name))
+      from mdm.aa_job_cool_down c
+      where c.job_id = c_job_id and c_job_id in (select v.job_id from mdm.v_job_cool_down v)),
+      p_lock_key);
+  end if;
+  return mdm._end_cool_downs(p_name, p_tenant_id, null, v_lock_key, p_actor_principal_id);
 end
 $$;
 

@@ -162,10 +162,13 @@ def test_dead_job_with_a_large_payload_is_found_by_its_key(conn):
     assert value(conn, "select idempotency_key from mdm.v_job_dlq") == "invoice-7"
 
 
-def test_cool_down_of_a_masked_key_ends_alone(conn):
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["with its job", "after its job"])
+def test_cool_down_of_a_masked_key_ends_alone(conn, is_deleted):
     make_kind(conn, "parent", redact=["email"])
     for email in (ADA, BOB):
         cool_down_key(conn, start_parent(conn, payload={"email": email}, lock_key=email), delay="1 hour")
+    if is_deleted:
+        conn.execute("delete from mdm.aa_job")
     keys = "select lock_key from mdm.v_job_cool_down order by job_id"
     first, second = rows(conn, keys)
     assert first["lock_key"].startswith("[redacted] #")
