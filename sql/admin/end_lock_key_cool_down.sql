@@ -22,12 +22,13 @@ begin
       hint = 'Pass a lock_key from mdm.v_job_cool_down. To end other cool-downs, use mdm.end_cool_down.';
   end if;
   if c_job_id is not null then
-    -- The job may have been deleted. Its cool-down counts only if the caller sees it.
+    -- The job may have been deleted. Its cool-down counts only if the caller may end it.
     v_lock_key := coalesce(
       (select j.lock_key from mdm.aa_job j where j.id = c_job_id),
       (select max(mdm._key_in_name(c.limit_name))
       from mdm.aa_job_cool_down c
-      where c.job_id = c_job_id and c_job_id in (select v.job_id from mdm.v_job_cool_down v)),
+      where c.job_id = c_job_id
+        and mdm._is_selected_scope(c.per_tenant, c.tenant_id, null, p_tenant_id, mdm.bound_tenants())),
       p_lock_key);
   end if;
   return mdm._end_cool_downs(p_name, p_tenant_id, null, v_lock_key, p_actor_principal_id);
