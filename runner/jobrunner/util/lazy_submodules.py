@@ -6,7 +6,7 @@ from importlib.util import find_spec
 from typing import Final
 
 # Modules that a lazy import has named, and that have not run. `lazy from a import b` adds "a.b", whatever `b` is.
-_PENDING: Final[set[str]] = vars(sys)["lazy_modules"]
+_PENDING: Final[set[str]] = sys.lazy_modules
 
 
 def import_lazy_submodules(package: str) -> None:
