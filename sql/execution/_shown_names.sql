@@ -7,6 +7,8 @@ returns boolean
 language plpgsql
 stable
 parallel safe
+set enable_seqscan = off
+set jit = off
 as $$
 declare
   c_most_inputs constant int := 50;
