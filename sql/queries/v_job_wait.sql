@@ -1,23 +1,26 @@
 -- The joins apply the reader's tenants, because the table of waits has no policy. Only the jobs of kinds that redact
--- pay for masking.
+-- pay for masking. The union is a subquery, because the planner would flatten it at the top, and lose the barrier.
 create or replace view mdm.v_job_wait with (security_barrier) as
-select w.job_id, w.name, w.until, w.state, w.size, w.opened_at, w.deadline, w.closed_at
-from mdm.aa_job_wait w
-join mdm.aa_job j on j.id = w.job_id
-where mdm.require_isolation()
-  and w.wait_no > 0
-  and j.job_kind <> all (array(select k.job_kind from mdm.aa_job_kind k where k.redact <> '{}'))
-union all
-select o.job_id, n.name, w.until, w.state, w.size, w.opened_at, w.deadline, w.closed_at
+select u.*
 from (
-  select distinct a.job_id
-  from mdm.aa_job_wait a
-  join mdm.aa_job j on j.id = a.job_id
-  where a.wait_no > 0
-    and (j.job_kind = any (array(select k.job_kind from mdm.aa_job_kind k where k.redact <> '{}'))) is true) o
-cross join lateral mdm.show_wait_names(o.job_id) n
-cross join lateral (select a.* from mdm.aa_job_wait a where (a.job_id, a.wait_no) = (o.job_id, n.wait_no) offset 0) w
-where mdm.require_isolation();
+  select w.job_id, w.name, w.until, w.state, w.size, w.opened_at, w.deadline, w.closed_at
+  from mdm.aa_job_wait w
+  join mdm.aa_job j on j.id = w.job_id
+  where mdm.require_isolation()
+    and w.wait_no > 0
+    and j.job_kind <> all (array(select k.job_kind from mdm.aa_job_kind k where k.redact <> '{}'))
+  union all
+  select o.job_id, n.name, w.until, w.state, w.size, w.opened_at, w.deadline, w.closed_at
+  from (
+    select distinct a.job_id
+    from mdm.aa_job_wait a
+    join mdm.aa_job j on j.id = a.job_id
+    where a.wait_no > 0
+      and (j.job_kind = any (array(select k.job_kind from mdm.aa_job_kind k where k.redact <> '{}'))) is true) o
+  cross join lateral mdm.show_wait_names(o.job_id) n
+  cross join lateral (
+    select a.* from mdm.aa_job_wait a where (a.job_id, a.wait_no) = (o.job_id, n.wait_no) offset 0) w
+  where mdm.require_isolation()) u;
 
 comment on view mdm.v_job_wait is 'The waits and sleeps of workflows, without their results. Filter it by job_id.';
 comment on column mdm.v_job_wait.job_id is 'The job that waits.';
