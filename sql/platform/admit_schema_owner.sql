@@ -55,6 +55,6 @@ end
 $$;
 
 comment on function mdm.admit_schema_owner() is
-  'Lets the owner of schema mdm read our tables, so that its `grant ... on all tables` and `pg_dump --schema-only` '
-  'work, and returns NULL. If that could show the application other tenants'' rows, takes the access away instead, and '
-  'returns the reason. Every installation and upgrade calls it. Only the installer may.';
+  'Lets the owner of schema mdm read our tables, so that it can dump the schema and grant on all its tables, and '
+  'returns NULL. If that could show the application other tenants'' rows, takes the access away instead, and returns '
+  'the reason. Every installation and upgrade calls it. Only the installer may call it.';

@@ -77,8 +77,8 @@ end
 $$;
 
 comment on function mdm.signal_job(bigint, jsonb, jsonb, uuid) is
-  'Sends the signal that a job waits for, without its key. As with send_signal, a shared signal also reaches the other '
-  'jobs that wait for it. If the job waits for several, the option key selects one, as job_workflow shows it. replace: '
-  'true corrects a signal that the job has received and not acted on. dry_run: true sends nothing. Returns key (as it '
-  'is shown), sent, and waiting (up to 100 IDs of jobs). Errors: MJ002 no such job; MJ004 it has no such signal; MJ005 '
-  'it has several, an option is unknown, or the value is over 64 KiB.';
+  'Sends the signal that a job waits for, so you need not know its key. As with send_signal, a shared signal also '
+  'reaches the other jobs that wait for it. If the job waits for several, pass the option key, as job_workflow shows '
+  'it. The option replace corrects a signal that the job has received and not acted on, and dry_run sends nothing. '
+  'Returns key (as it is shown), sent, and waiting (up to 100 IDs of jobs). Errors: MJ002 no such job; MJ004 it has no '
+  'such signal; MJ005 it has several, an option is unknown, or the value is over 64 KiB.';
