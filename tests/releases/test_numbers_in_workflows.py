@@ -98,11 +98,13 @@ def test_number_goes_to_a_child_whichever_runner_takes_a_turn(fleet):
 
 
 def test_handler_that_relies_on_text_repeats_and_loses_nothing_and_returns_keeps_it_working(fleet):
-    kinds = ("look_up", "post", "remind", "count_stock")
+    kinds = ("look_up", "look_inside", "match_keys", "post", "remind", "count_stock")
     cases = [*product(TURNS, kinds, (False, True))]
     ids = dict(zip(cases, fleet.run([(turns, kind, {"typed": typed}) for turns, kind, typed in cases]), strict=True))
     as_before = {
         "look_up": ([True, 12], ["debt", "stock"]),
+        "look_inside": (True, ["account"]),
+        "match_keys": ([12], ["ordered", "stock"]),
         "post": ('"9.90"', ["price"]),
         "remind": (None, ["checked", "debt", "ended", "reminded"]),
         "count_stock": (None, ["10", "11", "7", "9", "stock"]),
@@ -115,6 +117,8 @@ def test_handler_that_relies_on_text_repeats_and_loses_nothing_and_returns_keeps
 
     assert untyped("nnn", "look_up")[0] == [False, None]
     assert untyped("onn", "look_up")[0] == [False, 12]  # keys that an old runner has saved stay text
+    assert untyped("onn", "look_inside")[0] is False  # dict[str, Any] keeps only its keys as text
+    assert [turns for turns in TURNS if untyped(turns, "match_keys")[0] != [12]] == ["non"]
     assert "Decimal is not JSON serializable" in untyped("onn", "post")[0]
     assert untyped("nnn", "remind") == (None, ["checked", "debt", "ended"])
     assert "a write (insert into public.note) is missing" in untyped("onn", "remind")[0]

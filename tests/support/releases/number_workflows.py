@@ -154,3 +154,21 @@ def count_stock(job, ctx):
         for sku in part:
             write(ctx, job, sku)
         end_turn(ctx, number)
+
+
+@jobs.handler
+def look_inside(job, ctx):
+    account = step(ctx, job, "account", {"debt": Decimal("0.00")}, dict[str, Any])
+    end_turn(ctx, 1)
+    end_turn(ctx, 2)
+    return (str(account["debt"]) if _is_typed(job) else account["debt"]) == "0.00"
+
+
+@jobs.handler
+def match_keys(job, ctx):
+    returns = dict[int, int] if _is_typed(job) else None
+    stock = step(ctx, job, "stock", STOCK, returns)
+    end_turn(ctx, 1)
+    ordered = step(ctx, job, "ordered", {7: 1}, returns)
+    end_turn(ctx, 2)
+    return [stock.get(sku) for sku in ordered]
