@@ -17,6 +17,7 @@ from servers import cluster, shared
 OWNER = "owner_of_all"
 # These tests expect separate privileges, or the results of a built-in kind.
 NOT_APPLICABLE = {
+    "test_producer_cannot_send_a_signal_without_its_key",
     "test_set_default_rate_limits_needs_the_admin_role",
     "test_schedule_cleanup_is_idempotent_and_ticks",
     "test_schedule_cleanup_repairs_copied_entries_and_switches_none_on",

@@ -38,8 +38,6 @@ def test_operator_sends_a_masked_signal_and_the_worker_gets_its_real_key(conn, c
         f"(jobrunner signal --awaited-by {parent['id']} --value JSON '#1.1')"
     )
     assert value(conn, "select mdm.get_job_wait(%s)", parent["id"])["name"] == f"ask {ADA}"
-    with refused("42501"):
-        signal_job(connect("mdm_producer"), parent)
     with refused("MJ005", match="masked"):
         send(conn, "confirmed [redacted]")
     assert signal_job(conn, parent, dry_run=True)["sent"] is False
@@ -49,6 +47,12 @@ def test_operator_sends_a_masked_signal_and_the_worker_gets_its_real_key(conn, c
     assert (outcome["signal"], outcome["result"]) == (f"confirmed {ADA}", "yes")
     audited = "select detail ->> 'signal' from mdm.v_job_audit where object_type = 'signal'"
     assert value(conn, audited) == "confirmed [redacted]"
+
+
+def test_producer_cannot_send_a_signal_without_its_key(conn, connect, parent):
+    wait(conn, parent, {"signal": f"confirmed {ADA}"})
+    with refused("42501"):
+        signal_job(connect("mdm_producer"), parent)
 
 
 def test_signals_that_look_alike_are_told_apart(conn, parent):
