@@ -60,4 +60,4 @@ __all__ = [
     "WaitOutcome",
     "needs",
 ]
-__version__ = "0.19.0"
+__version__ = "0.20.0"
