@@ -32,7 +32,8 @@ class Step:
     statements: Sequence[str]
     note: str = ""  # stands at the top of the file
     is_rename: bool = False
-    is_open: bool = False  # the statements are only examples, and the file stops here
+    is_open: bool = False  # the file stops here
+    is_live: bool = False  # otherwise the statements of an open step are only examples
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +98,15 @@ class Draft:
     def ask(self, note: str, *examples: str, part: Part = Part.TABLES) -> None:
         """Add an open decision."""
         self.steps.append(Step(part, examples, note.strip(), is_open=True))
+
+    def confirm(self, note: str, *statements: str) -> None:
+        """Add a step that could change what the application's statements do, and so needs the reader's consent."""
+        if self.propose(*statements, note=note):
+            self.steps[-1] = Step(Part.TABLES, statements, note, is_open=True, is_live=True)
+
+    def has_step(self, text: str) -> bool:
+        """Return whether a statement of the file contains this text."""
+        return any(text in statement for step in self.steps for statement in step.statements)
 
     def rehearse(self, *statements: str, as_owner: bool = True) -> str | None:
         """Run statements without adding a step. If one fails, undo them all, and return its error."""

@@ -80,7 +80,7 @@ def _step(step: Step, number: int | None) -> str:
         return statements
     if step.is_open:
         stop = f"do $$ begin raise exception 'decision {number} is open: settle it, and then delete this line'; end $$;"
-        statements = f"{stop}\n{textwrap.indent(statements, '-- ')}"
+        statements = f"{stop}\n{statements if step.is_live else textwrap.indent(statements, '-- ')}"
     return f"\n{_note(step, number)}{statements}\n"
 
 
