@@ -67,3 +67,15 @@ parallel safe
 as $$
   select current_setting('transaction_isolation') = 'read committed';
 $$;
+
+-- Returns whether this transaction has written a row that it sees, given the row's xmin. Inlined.
+-- The only uncommitted rows that it sees are its own. A savepoint has a later ID than its transaction. The ID of a
+-- frozen row can seem to be in the future, which raises invalid_parameter_value.
+create or replace function mdm._is_own_write(p_xmin xid)
+returns boolean
+language sql
+as $$
+  select (case when age(pg_current_xact_id_if_assigned()::xid) >= age(p_xmin) then pg_xact_status((
+    pg_current_xact_id_if_assigned()::text::bigint + age(pg_current_xact_id_if_assigned()::xid) - age(p_xmin)
+  )::text::xid8) end) is not distinct from 'in progress';
+$$;

@@ -148,15 +148,14 @@ def test_feed_is_checked_without_privileges_on_its_table(platform, change, error
 
 
 def test_key_that_outgrows_an_old_feed_is_reported_until_the_call_is_repeated(platform):
-    platform.execute("""
-        alter function mdm.copy_fed_events() set plpgsql_check.profiler = off;
-        alter table mdm.aa_outbox_event add platform_event_id int""")
+    platform.execute("alter table mdm.aa_outbox_event add platform_event_id int")
     platform.execute(OUTBOX.replace("id uuid default gen_random_uuid()", "id int"))
     assert problems(platform) == []
     platform.execute("alter table public.outbox alter id type bigint")
     assert "platform_event_id" in "".join(problems(platform))
 
     platform.execute(OUTBOX.split(";")[-1])
+    platform.execute("alter function mdm.copy_fed_events() set plpgsql_check.profiler = off")
     assert problems(platform) == []
     insert = "insert into public.outbox (id, tenant_id, topic, body) values (5000000000, %s, 'a', '{}')"
     platform.execute(insert, [make_tenant(platform)])

@@ -9,6 +9,7 @@ from psycopg.types.json import Jsonb
 
 from factories.entities import add_entities, make_type, run_reindexes, set_searchable, stale
 from factories.jobs import Connection, claim, claim_one, enqueue, ids, make_kind, make_tenant, status, value
+from factories.outbox import make_events
 from jobrunner import schema
 from servers.cluster import running_server
 
@@ -198,6 +199,35 @@ def test_trigger_of_a_bound_login_enqueues_for_the_tenant_that_it_acts_for(world
     for tenant in world.ours, world.theirs:
         world.session("region", tenant).execute(insert, (tenant,))
         assert value(world.conn, "select tenant_id from mdm.aa_job order by id desc limit 1") == tenant
+
+
+def test_transaction_of_a_bound_login_shares_a_dispatch_only_within_a_tenant(world):
+    """The first tenant may be held, or have runners of its own."""
+    world.conn.execute("create role area login in role mdm_producer; grant insert on mdm.aa_outbox_event to area")
+    world.conn.execute(
+        """with p as (insert into mdm.aa_principal (name, role_name) values ('area', 'area') returning id)
+           insert into mdm.aa_principal_tenant select id, unnest(%s) from p""",
+        ([world.ours, world.theirs],),
+    )
+    area = world.session("area")
+    with area.transaction():
+        for tenant in world.ours, world.ours, world.theirs, world.theirs:
+            act_for(area, tenant, local=True)
+            make_events(area, tenant, 1)
+            assert value(area, "select current_setting('app.tenant_id')") == str(tenant)
+    query = "select array(select tenant_id from mdm.aa_job where id > %s order by id)"
+    assert value(world.conn, query, world.jobs[world.ours]) == [world.ours, world.theirs]
+
+
+def test_transaction_of_the_application_shares_a_dispatch_between_tenants(world):
+    app = world.session("app")
+    with app.transaction():
+        for tenant in world.ours, world.theirs:
+            act_for(app, tenant, local=True)
+            make_events(app, tenant, 1)
+    assert value(
+        world.conn, "select array(select tenant_id from mdm.aa_job where id > %s)", world.jobs[world.ours]
+    ) == [None]
 
 
 def test_another_tenants_entity_type_is_unknown(world):
