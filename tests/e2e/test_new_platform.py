@@ -8,10 +8,11 @@ import pytest
 
 from devkit.demo.clamd import MARKER
 from devkit.demo.hooks import SECRET
+from devkit.plan_answers import accept_suggestions
 from doclogins import INSTALLER
 from hostplatform.database import NORD, CommandError, running_platform
 from hostplatform.manual import PAGES, recipes, sections
-from hostplatform.owner import grant_on_all_tables
+from hostplatform.owner import grant_on_all_tables, proposed_changes, reflect
 from jobrunner import schema
 from jobrunner.db.plan import roles
 from jobrunner.errors import SchemaError
@@ -22,6 +23,9 @@ from runnerkit import run
 PAGE = PAGES / "new-platform.md"
 CREATE_INSTALLER, WRITE = sections(PAGE, "Write the file")
 CONFIRMATION = r"(?m)^do .*review the renames and decisions.*\n"
+NO_CHOICE = r"(?m)^do .*decision \d+ is open.*\n(?!--)"
+CLOCK_DECISION = "Consumers keep the event"
+INDEX_DECISION = "This file indexes"
 SCAN_DECISION = "Does an attachment's row exist"
 IMPORT_BY_THE_CLERK = f"""
     insert into aa_import (id, tenant_id, entity_type_id, file_name, uploaded_by)
@@ -32,7 +36,7 @@ IMPORT_BY_THE_CLERK = f"""
 
 
 class File:
-    """The generated file, with a count of the statements that its reader writes, changes or deletes."""
+    """The generated file, with a count of the statements that its reader writes or uncomments."""
 
     def __init__(self, platform):
         platform.follow([WRITE])
@@ -49,7 +53,12 @@ class File:
         return dict(re.search(r"(\S+) becomes (\w+)", each).groups() for each in self.listed("Renames"))
 
     def confirm(self):
-        self._edit(CONFIRMATION, "", 1)
+        self._edit(CONFIRMATION, "", 0)
+
+    def accept_the_rest(self):
+        """Confirm the file, and settle each decision that offers no choice of statements."""
+        self.confirm()
+        self._edit(r"(?s).+", lambda _: re.sub(NO_CHOICE, "", self.text), 0)
 
     def decide(self, question, choose="", **blanks):
         """Settle an open decision by uncommenting the examples that match `choose`, and filling in their blanks."""
@@ -58,7 +67,7 @@ class File:
         examples = re.findall(r"(?m)^ *-- (\w.*;)$", re.search(stop, self.text)[1])
         chosen = [each for each in examples if choose and re.search(choose, each)]
         statements = re.sub(r"<(\w+)>", lambda blank: blanks[blank[1]], "\n".join(chosen))
-        self._edit(stop, lambda _: statements + "\n", 1 + len(chosen))
+        self._edit(stop, lambda _: statements + "\n", len(chosen))
 
     def _edit(self, pattern, replacement, statements):
         self.text, count = re.subn(pattern, replacement, self.text)
@@ -144,6 +153,10 @@ def admin_endpoint_replays_and_discards(platform):
             app.execute(f"select mdm.{action}_job(%s, 'a typo', md5('clerk')::uuid)", [job_id])
     actions = "select action::text from mdm.aa_audit_log where actor_principal_id = md5('clerk')::uuid order by 1"
     assert platform.column(actions) == ["job_discard", "job_replay"]
+    platform.conn.execute("update mdm.aa_webhook_delivery set status = 'dlq'")
+    with psycopg.connect(platform.app_dsn()) as app:
+        replay = "select mdm.replay_deliveries(endpoint_id, event_id) from (table mdm.v_webhook_dlq limit 1) d"
+        assert app.execute(replay).fetchall() == [(1,)]
 
 
 def test_platform_with_its_own_names_runs_all_kinds_after_one_file_and_a_few_edits(young):
@@ -173,14 +186,16 @@ def test_platform_with_its_own_names_runs_all_kinds_after_one_file_and_a_few_edi
     assert "$$topic, 'entity', entity_id, body$$" in file.text
 
     # Unless it is told to stop, psql goes on after an error.
-    file.decide(SCAN_DECISION, "uploading")
+    file.decide(SCAN_DECISION, "uploading", not_committed="size_bytes is null")
+    file.decide(CLOCK_DECISION, "default")
+    file.decide(INDEX_DECISION, "using", long_types="'text'")
     refused = subprocess.run(
         [young.server.server.bin / "psql", young.dsn(INSTALLER), "-f", file.path], capture_output=True, text=True
     )
     assert "review the renames and decisions at the top of this file" in refused.stderr
     assert (young.schema_dump(), young.contents(), young.column("select rolname from pg_roles")) == before
 
-    file.confirm()
+    file.accept_the_rest()
     install(young)
     by_hand = file.edits + len(["the installer", "the runner's password", "the indexer's password"])
     assert by_hand <= 8
@@ -204,6 +219,7 @@ def test_platform_with_its_own_names_runs_all_kinds_after_one_file_and_a_few_edi
     assert young.column("select payload ->> 'on_behalf_of' from mdm.aa_audit_log where payload ? 'on_behalf_of'") == [
         "ada@example.org"
     ]
+    assert young.column("select index_status::text from mdm.ddm_entity_type_attribute where searchable") == ["active"]
     # The platform's trigger follows the renames, fires in the import, and does not fire in the reindex.
     assert young.column("select snapshot ->> 'number' from mdm.ddm_entity_history order by 1") == ["ber", "ham", "kie"]
     assert [each.body["type"] for each in young.consumer.received].count("city.changed") == 3
@@ -226,11 +242,13 @@ def test_platform_with_its_own_names_runs_all_kinds_after_one_file_and_a_few_edi
 
 def test_driver_runs_the_file_in_another_database_once_its_decisions_are_settled(young):
     file = File(young)
-    file.confirm()
+    file.accept_the_rest()
     with pytest.raises(psycopg.errors.RaiseException, match=r"decision \d+ is open"):
         young.execute(young.dsn(INSTALLER), file.text)
     assert young.column("select to_regclass('mdm.aa_upload') is not null") == [True]
     file.decide(SCAN_DECISION)
+    file.decide(INDEX_DECISION)
+    file.decide(CLOCK_DECISION)
     with young.copy("ci") as copy:
         young.execute(young.dsn(INSTALLER), file.text)
         with psycopg.connect(copy.dsn(INSTALLER)) as in_a_transaction:
@@ -259,12 +277,13 @@ def test_platform_with_forced_tenant_policies_and_its_own_vectors_keeps_its_tena
         alter table webhook_subscription force row level security""",
     )
     file = File(platform)
-    assert len(file.listed("Open decisions")) == 3
+    assert len(file.listed("Open decisions")) == 7
     formula = "setweight(words(new.attributes), 'A')"
     file.decide("You compute search vectors", "entity_vector_for_jobs", formula=formula)
     file.decide("Which addresses must get no mail?", "<table>", table="blocked_recipient", column="email")
     file.decide(SCAN_DECISION)
-    file.confirm()
+    file.decide(INDEX_DECISION)
+    file.accept_the_rest()
     install(platform)
     all_kinds_have_their_effect(
         platform,
@@ -300,13 +319,14 @@ def test_platform_with_binding_names_gets_the_rest_and_decides_what_cannot_be_in
     )
     file = File(platform)
     assert set(file.renames()) == {"aa_outbox_event", "job_status"}
-    assert len(file.listed("Open decisions")) == 5
+    assert len(file.listed("Open decisions")) == 10
     file.decide("Which column of aa_email_log is our recipient?", "rename mailbox")
     file.decide("row-level security hides rows of mdm.audit_trail from platform", "to platform using")
     file.decide("Which addresses must get no mail?", "^(?!.*<table>)")
     file.decide("You compute search vectors", "entity_vector_for_jobs", formula="to_tsvector('simple', new.entity_key)")
     file.decide(SCAN_DECISION)
-    file.confirm()
+    file.decide(INDEX_DECISION)
+    file.accept_the_rest()
     install(platform)
     platform.execute(platform.app_dsn(), f"select mdm.send_email({NORD}, '{{bob@example.org}}', 'new', 'Hallo')")
     platform.execute(platform.app_dsn(), f"select mdm.request_reindex({NORD})")
@@ -333,9 +353,12 @@ def test_other_shapes_of_the_same_tables_install_without_further_edits(young):
     assert "$$topic, coalesce(subject_type::text, 'entity'), subject_id, body$$" in file.text
     assert any("whatever its lifted_at" in each for each in file.listed("Proposals"))
     file.decide(SCAN_DECISION)
-    file.confirm()
+    file.decide(INDEX_DECISION)
+    file.decide(CLOCK_DECISION)
+    file.decide("Which values can ddm_entity_type_attribute.index_status have", "labels", labels="'none', 'stale'")
+    file.accept_the_rest()
     young.psql(INSTALLER, file.text)
-    labels = {"unknown", "queued", "none", "building", "active", "failed"}
+    labels = {"unknown", "stale", "queued", "none", "building", "active", "failed"}
     assert set(young.column("select unnest(enum_range(null::mdm.index_status))::text")) == labels
     assert young.column("select secret from mdm.aa_webhook_endpoint") == ["whsec_YSBwbGFpbiBzZWNyZXQ="]
 
@@ -374,13 +397,181 @@ def test_keys_named_after_their_tables_odd_names_and_an_outbox_with_other_status
     }
     file.decide("whose status is pending, but yours start as 'new'", "default")
     file.decide(SCAN_DECISION)
-    file.confirm()
+    file.decide(INDEX_DECISION)
+    file.decide(CLOCK_DECISION)
+    file.accept_the_rest()
     install(young)
     assert young.column("select file_name from mdm.ddm_attachment") == ["as uploaded"]
     assert young.column("update mdm.ddm_attachment set size_bytes = 1 returning file_name") == ["edited"]
     young.execute(young.app_dsn(), f"insert into platform_outbox_event (tenant_id, topic) values ({NORD}, 'new')")
     young.drain("outbox_dispatch")
     assert young.column("select status from mdm.platform_outbox_event where topic = 'new'") == ["dispatched"]
+
+
+def test_text_status_gets_the_labels_that_the_reader_lists_and_not_those_of_the_rows(young):
+    young.execute(
+        young.dsn("platform"),
+        f"""set search_path = mdm;
+        alter table aa_email_log alter status type varchar(20), add check (status <> 'nonsense');
+        alter table aa_upload alter status type text, alter status set default 'received';
+        alter table aa_import_row alter status type varchar(20), drop constraint aa_import_row_status_check,
+          add check (status in ('staged', 'it''s (odd)', 'invalid'));
+        drop index aa_import_row_upload_id_idx;
+        drop type email_status;
+        insert into aa_email_log (tenant_id, to_address, subject, status) values ({NORD}, 'a', 'b', 'seen_here')""",
+    )
+    file = File(young)
+    assert "seen_here" not in file.text
+    asked = re.findall(r"Which values can (\S+)", " ".join(file.listed("Open decisions")))
+    assert sorted(asked) == ["aa_email_log.status", "aa_import.status"]
+    file.decide("Which values can aa_import.status", "labels", labels="'validating'")
+    file.decide("Which values can aa_email_log.status", "labels", labels="'sent', 'bounced'")
+    with pytest.raises(CommandError, match="seen_here"):
+        young.psql(INSTALLER, accept_suggestions(file.text))
+    young.psql(INSTALLER, accept_suggestions(file.text.replace("'bounced'", "'bounced', 'seen_here'")))
+    young.execute(
+        young.app_dsn(),
+        "update aa_email_log set status = case when subject = 'b' then 'bounced' else 'sent' end",
+        "update aa_import set status = 'validating'::varchar",
+        "update aa_import_row set status = 'it''s (odd)'",
+    )
+    assert young.column("select status::text from mdm.aa_email_log") == ["bounced"]
+
+
+def test_converted_times_are_right_in_any_zone_and_events_are_in_the_order_of_their_edits(young):
+    young.execute(
+        young.dsn("platform"),
+        """set search_path = mdm;
+        alter table ddm_entity alter updated_at type timestamp, alter updated_at set default timezone('utc', now());
+        alter table aa_outbox_event alter created_at type timestamp,
+          alter created_at set default now() at time zone 'utc';
+        update ddm_entity set updated_at = '2026-01-15 12:00'""",
+    )
+    file = File(young)
+    asked = re.findall(r"Is (\S+) stored in UTC", " ".join(file.listed("Open decisions")))
+    assert sorted(asked) == ["aa_email_log.sent_at", "ddm_entity.updated_at", "platform_outbox_event.created_at"]
+    young.psql(INSTALLER, accept_suggestions(file.text))
+    assert young.column("select updated_at = '2026-01-15 12:00Z' from mdm.ddm_entity") == [True]
+    with psycopg.connect(young.app_dsn()) as first:
+        first.execute("set timezone = 'Europe/Berlin'")
+        young.execute(young.app_dsn(), "update ddm_entity set title = 'earlier'")
+        assert first.execute("update ddm_entity set updated_at = default returning updated_at = now()").fetchone()[0]
+    last_two = """select o.created_at between now() - interval '10 minutes' and now()
+            and o.created_at > lag(o.created_at) over (order by o.id)
+        from mdm.aa_outbox_event o order by o.id desc limit 2"""
+    assert young.column(last_two) == [True, True]
+
+
+def test_file_starts_no_scan_of_an_abandoned_upload_and_no_index_of_a_long_text(young):
+    attribute = """insert into mdm.ddm_entity_type_attribute (entity_type_id, {}, title, data_type, searchable)
+        values (md5('city')::uuid, '{}', '', '{}', true)"""
+    young.execute(
+        young.dsn("platform"),
+        attribute.format("slug", "history", "text"),
+        """set search_path = mdm;
+        insert into ddm_attachment (entity_id, file_name, object_key, size_bytes)
+        select e.id, 'a file', u.* from ddm_entity e, (values ('good', 4), ('abandoned', null)) u;
+        alter table ddm_attachment add tenant_id uuid not null default md5('Nord')::uuid,
+          enable row level security, force row level security;
+        alter type import_status add value 'pending'""",
+    )
+    file = File(young)
+    decisions = " ".join(file.listed("Open decisions"))
+    assert all(work in decisions for work in ("starts a scan", "starts an index build", "starts those that are"))
+    file.decide(SCAN_DECISION, ".", not_committed="size_bytes is null")
+    young.psql(INSTALLER, accept_suggestions(file.text))
+    young.set_passwords()
+    young.execute(
+        young.app_dsn(),
+        attribute.format("attribute_key", "legend", "text"),
+        attribute.format("attribute_key", "mayor", "string"),
+        "update ddm_entity_type_attribute set data_type = data_type",
+    )
+    young.drain()
+    assert young.unfinished() == []
+    statuses = "select virus_scan_status::text from mdm.ddm_attachment order by storage_key"
+    assert young.column(statuses) == ["uploading", "clean"]
+    indexed = "select attribute_key from mdm.ddm_entity_type_attribute where index_status = 'active'"
+    assert young.column(indexed) == ["mayor"]
+    young.execute(
+        young.app_dsn(),
+        """update ddm_entity set attributes = jsonb_build_object('name', t.long, 'history', t.long, 'legend', t.long)
+        from (select string_agg(md5(n::text), ' ') from generate_series(1, 200) n) t (long)""",
+    )
+
+
+def test_values_for_our_inserts_leave_the_applications_alone_and_each_changed_rule_is_a_decision(young):
+    young.execute(
+        young.dsn("platform"),
+        """set search_path = mdm;
+        drop index ddm_entity_tenant_id_entity_type_id_number_idx;
+        alter table ddm_entity rename number to entity_key;
+        drop function record_change cascade;
+        alter table ddm_entity rename title to name;
+        alter table ddm_entity add tags text[] not null default '{}',
+          add editor_id uuid references aa_principal default nullif(current_setting('app.user_id', true), '')::uuid;
+        alter table ddm_entity alter tags drop default;
+        alter table aa_upload add total_rows int not null default 0;
+        alter table aa_email_log add error varchar(100);
+        alter table aa_audit_log alter payload type json""",
+    )
+    file = File(young)
+    decisions = " ".join(file.listed("Open decisions"))
+    for change in (
+        "ddm_entity will refuse rows with the same (tenant_id, entity_type_id, entity_key)",
+        "aa_email_log.error changes from character varying(100) to text",
+        "aa_audit_log.payload changes from json to jsonb",
+        "aa_email_log.sent_at is NULL in some rows",
+        "New rows of aa_import_row get the status pending",
+        "ddm_attachment gets a mandatory tenant_id",
+    ):
+        assert change in decisions
+    assert "aa_email_log will refuse" not in decisions
+    file.decide("Which column of aa_import_row is our entity_key?", "rename number")
+    assert any("rows_total. If you keep that in total_rows" in each for each in file.listed("Proposals"))
+    young.psql(INSTALLER, accept_suggestions(file.text))
+    young.set_passwords()
+
+    values = {"name": "'Bonn'", "tags": "'{}'", "author_id": "md5('clerk')::uuid"}
+    insert = f"""insert into ddm_entity (tenant_id, entity_type_id, entity_key, attributes, {", ".join(values)})
+        values ({NORD}, md5('city')::uuid, 'bon', '{{"name": "Bonna"}}', %s)"""
+    for omitted in values:
+        with pytest.raises(psycopg.errors.NotNullViolation, match=omitted):
+            young.execute(young.app_dsn(), insert % ", ".join((values | {omitted: "default"}).values()))
+    young.execute(young.app_dsn(), insert % ", ".join(values.values()), IMPORT_BY_THE_CLERK.replace("xxx", "ber"))
+    young.drain("bulk_import")
+    entities = "select entity_key, name, editor_id = md5('clerk')::uuid from mdm.ddm_entity order by 1"
+    assert young.conn.execute(entities).fetchall() == [("ber", "?", None), ("bon", "Bonn", None), ("ulm", "Ulm", True)]
+
+    # The models have the new columns, but none of the file's indexes.
+    indexed = ["aa_email_log", "aa_email_suppression", "aa_principal", "ddm_entity"]
+    models = reflect(young.dsn("platform"), only=[*indexed, "aa_tenant", "ddm_entity_type"])
+    for table in models.tables.values():
+        table.indexes.clear()
+    changes = proposed_changes(young.dsn("platform"), models)
+    dropped = [change[1] for change in changes if change[0] == "remove_index"]
+    assert [index.name for index in dropped if index.table.name in indexed] == []
+
+
+def test_administrator_of_a_hosted_server_gives_its_tables_to_another_role_and_installs(platform):
+    platform.conn.execute("""
+        drop schema mdm cascade;
+        drop owned by platform;
+        drop role installer, platform;
+        create role administrator login createrole;
+        alter database mdm owner to administrator;
+        create schema mdm authorization administrator""")
+    platform.set_passwords()
+    platform.load("young.sql", login="administrator")
+    if platform.conn.info.server_version >= 160000:
+        with pytest.raises(CommandError, match="permission denied to grant role"):
+            platform.psql("administrator", CREATE_INSTALLER.text.replace("platform", "administrator"))
+    platform.follow(recipes("Tables that the administrator owns"))
+    platform.psql("administrator", CREATE_INSTALLER.text)
+    platform.set_passwords()
+    platform.psql(INSTALLER, accept_suggestions(File(platform).text))
+    assert schema.check(platform.dsn(INSTALLER)).current
+    platform.psql("administrator", "set role platform; alter table mdm.ddm_entity add note text")
 
 
 def test_function_is_redefined_only_if_no_old_name_is_left_in_it(young):
@@ -429,10 +620,12 @@ def test_what_would_fail_is_an_open_decision_that_names_the_cause(young):
     file = File(young)
     assert any("mdm.sign(), which reads app.user_id" in each for each in file.listed("Open decisions"))
     assert "\n-- create unique index on mdm.ddm_entity (tenant_id, entity_type_id, entity_key) where" in file.text
-    [refused] = [each for each in file.listed("Open decisions") if "principals" in each]
+    [refused] = [each for each in file.listed("Open decisions") if "new principals" in each]
     assert "violates check constraint" in refused
     file.decide(SCAN_DECISION)
-    file.confirm()
+    file.decide(INDEX_DECISION)
+    file.decide(CLOCK_DECISION)
+    file.accept_the_rest()
     with pytest.raises(CommandError, match="is open"):
         young.psql(INSTALLER, file.text)
 

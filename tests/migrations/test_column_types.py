@@ -122,7 +122,8 @@ def test_installed_platform_can_follow_the_recipe_where_our_views_use_the_column
     platform.execute(f"""
         drop view mdm.v_webhook_dlq;
         alter table mdm.aa_webhook_delivery alter last_error type varchar(255);
-        alter table mdm.aa_outbox_event alter created_at type timestamp(3);
+        alter table mdm.aa_outbox_event alter created_at type timestamp(3),
+          alter created_at set default timezone('utc', now());
         alter table mdm.aa_email_log alter provider type char(20);
         create view mdm.v_webhook_dlq as {definition}
         alter view mdm.v_webhook_dlq owner to mdm_owner;
@@ -143,6 +144,7 @@ def test_installed_platform_can_follow_the_recipe_where_our_views_use_the_column
     schema.migrate(empty_dsn)
     assert platform.execute(views).fetchall() == before
     assert value(platform, "select created_at from mdm.aa_outbox_event") == datetime(2026, 1, 15, 12, tzinfo=UTC)
+    assert value(platform, "update mdm.aa_outbox_event set created_at = default returning created_at = now()")
 
 
 def test_recipe_frees_every_column_and_leaves_scans_working(conn, empty_dsn, platform):

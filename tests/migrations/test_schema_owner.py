@@ -198,6 +198,7 @@ def test_diff_proposes_only_the_platforms_own_changes(platform):
     assert proposed_changes(platform.login(OWNER), models) == []
     with_ours = reflect(platform.login(OWNER), only=["subscription", "aa_email_suppression", "ddm_entity", "aa_tenant"])
     assert proposed_changes(platform.login(OWNER), with_ours) == []
+    assert proposed_changes(platform.login(OWNER), [with_ours]) == []
 
     platform.owner.execute(
         "create table mdm.aa_job_title (); create index ix_entity_key on mdm.ddm_entity (entity_key)"

@@ -57,6 +57,7 @@ def plan(dsn: Dsn) -> str:
         entities.keep_reindex_out_of_triggers(draft)
         entities.explain_imports(draft)
         entities.ask_when_to_scan(draft)
+        values.keep_long_texts_savable(draft)
         webhooks.feed_outbox(draft)
         roles.give_entities_an_owner(draft)
         roles.admit_application(draft)

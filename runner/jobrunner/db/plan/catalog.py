@@ -184,7 +184,7 @@ class Contract:
 
     def labels(self) -> dict[str, list[str]]:
         """Return the labels of each enum."""
-        found: dict[str, list[str]] = {}
+        found = {"mdm.virus_scan_status": ["uploading"]}  # for a platform whose rows precede their uploads
         for entry in self.entries:
             if "type" in entry:
                 found.setdefault(f"mdm.{entry['type']}", []).extend(entry["labels"])

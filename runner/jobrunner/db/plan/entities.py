@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from jobrunner.db.plan.draft import Draft, Part
+from jobrunner.db.plan.values import past_policies
 
 ENTITIES: Final = "ddm_entity"
 VECTOR_FUNCTION: Final = "mdm.entity_vector_for_jobs"
@@ -79,18 +80,24 @@ def choose_vectors(draft: Draft) -> None:
 
 
 def explain_imports(draft: Draft) -> None:
-    """Say when an import on the platform's own table starts."""
-    if table := draft.table("aa_import"):
-        draft.propose(note=f"An import starts when its status in {table.name} is pending. Stage its rows by then.")
+    """Say when an import on the platform's own table starts. Only a new label cannot be in use already."""
+    note = "An import starts when its status in aa_import is pending. Stage its rows by then."
+    if draft.has_step("mdm.import_status add value if not exists 'pending'"):
+        draft.propose(note=note)
+    elif draft.table("aa_import"):
+        draft.ask(f"{note} This file starts those that are pending already, so give abandoned ones another status.")
 
 
 def ask_when_to_scan(draft: Draft) -> None:
     """Only the platform's code shows whether an attachment's content exists when its row is inserted."""
     if table := draft.table("ddm_attachment"):
+        pending = "virus_scan_status = 'pending'"
+        abandon = f"update {table.sql} set virus_scan_status = 'uploading' where {pending} and <not_committed>;"
         draft.ask(
-            "Does an attachment's row exist before its upload is committed? If not, it is scanned at its insert, and"
-            " you need no statement. If it does, use both, and let your commit set virus_scan_status to pending.",
-            "alter type mdm.virus_scan_status add value if not exists 'uploading';",
-            # The cast puts off the use of the new label until it is committed.
-            f"alter table {table.sql} alter virus_scan_status set default 'uploading'::text::mdm.virus_scan_status;",
+            "Does an attachment's row exist before its upload is committed? If so, use these statements, and let your"
+            " commit set virus_scan_status to pending. This file starts a scan of each pending attachment, and a new"
+            " storage_key or size_bytes makes one pending again.",
+            f"alter table {table.sql} alter virus_scan_status set default 'uploading';",
+            "-- And for the uploads that are open or abandoned today:",
+            *past_policies(table, abandon),
         )

@@ -34,17 +34,17 @@ def remove(draft: Draft, obstacle: Obstacle) -> None:
             name = subject["name"]
             note = f"{name} becomes platform_{name}, because we need its name. Your code must use the new name."
             draft.rename(cure[0].removeprefix("-- "), Rename(name, f"platform_{name}"), note)
-        case "missing" if table and not cure:
-            columns.add_column(draft, table, draft.contract.needs(table.name)[subject["column"]])
-        case "type" if table and not cure:
+        case "missing" if table:
+            columns.add_column(draft, table, draft.contract.needs(table.name)[subject["column"]], cure)
+        case "type" if table:
             columns.change_type(draft, table, draft.contract.needs(table.name)[subject["column"]])
         case "null" if table:
             values.allow_null(draft, table, table.columns[subject["column"]])
         case "unfilled" if table:
             values.fill_column(draft, table, table.columns[subject["column"]])
         case "tenant setting" if subject["setting"]:
-            note = f"A session's tenant is in the setting {subject['setting']}. Each enqueue must be for that tenant."
-            draft.propose(*cure, note=note)
+            note = f"Is a session's tenant in the setting {subject['setting']}? Your application must then set it to"
+            draft.confirm(f"{note} the row's tenant for each write that starts a job, as for an attachment.", *cure)
         case "suppression list":
             _ask_for_suppression_list(draft, cure)
         case "policy" if not cure:
@@ -62,9 +62,13 @@ def remove(draft: Draft, obstacle: Obstacle) -> None:
 def apply_cure(draft: Draft, statement: str) -> None:
     """Add a statement of the report, once. An index is built in the file's transaction, and not in the rehearsal."""
     statement = statement.replace(" index concurrently ", " index ", 1)
-    if any(statement in step.statements for step in draft.steps):
+    if draft.has_step(statement):
         return
-    if re.match(r"(create (unique )?index|analyze) ", statement):
+    # The application leaves a column NULL that we have added, so an index with one refuses none of its rows.
+    key = re.match(r"create unique index on (\S+) (\(.*?\))", statement)
+    if key and not any(draft.has_step(f"{key[1]} add column {name} ") for name in re.findall(r"\w+", key[2])):
+        draft.confirm(f"{key[1]} will refuse rows with the same {key[2]}. Your code must write none.", statement)
+    elif re.match(r"(create (unique )?index|analyze) ", statement):
         draft.add(statement)
     else:
         draft.propose(statement)

@@ -8,32 +8,58 @@ from jobrunner.db.plan.draft import Draft, dollar_quoted, listed, literal
 PRINCIPALS: Final = "aa_principal"
 IMPORTS: Final = "aa_import"
 ACTING_PRINCIPAL: Final = "mdm.acting_principal()"
+UPLOADS: Final = (IMPORTS, "aa_import_row")  # `jobrunner import` writes these as the application
+IS_OUR_WRITE: Final = "current_user = 'mdm_owner'"
+IS_LONG_TEXT: Final = "data_type::text in ('text', 'json')"
 RUNNER: Final = "runner"
 NEUTRAL: Final = frozendict({"D": "now()", "B": "false", "json": "'{}'", "A": "'{}'"})
 MACHINE: Final = "service_account"  # the specification's type of principal for a worker
 
 
 def fill_column(draft: Draft, table: Table, column: Column) -> None:
-    """Let inserts that leave out a mandatory column succeed."""
-    where, alter = f"{table.name}.{column.name}", f"alter table {table.sql} alter {column.sql}"
+    """Let our inserts succeed although they leave out a mandatory column."""
+    where = f"{table.name}.{column.name}"
     if column.references == PRINCIPALS:
         _default_to_acting_principal(draft, table, column)
     elif column.name == "id" and column.family == "uuid":
-        draft.propose(f"{alter} set default gen_random_uuid();")
+        _set_default(draft, table, column, "gen_random_uuid()", "a random value")
     elif column.name == "tenant_id" and (tenant := _parents_tenant(draft, table, "new")):
-        note = f"{where} is copied from the parent row if an insert omits it."
-        draft.propose(*_fill_by_trigger(draft, table, column.name, tenant), note=note)
+        note = f"{where} is copied from the parent row if an insert omits it, also one of yours."
+        draft.confirm(note, *_fill_by_trigger(draft, table, column.name, f"coalesce(new.tenant_id, {tenant})"))
     elif column.family == "S" and table.name == "ddm_entity":
-        note = f"An imported entity gets its key as {column.name}."
-        draft.propose(*_fill_by_trigger(draft, table, column.name, "new.entity_key"), note=note)
+        new, old = (f"{row}.attributes ->> {literal(column.name)}" for row in ("new", "old"))
+        value = f"coalesce(nullif({new}, {old}), new.{column.sql}, new.entity_key)"
+        note = f"An import sets {where} to the attribute {column.name}. A new entity without it gets its key."
+        draft.propose(*_fill_by_trigger(draft, table, column.name, value, "attributes", IS_OUR_WRITE), note=note)
     elif column.family in NEUTRAL:
-        value = NEUTRAL[column.family]
-        draft.propose(f"{alter} set default {value};", note=f"{where} gets the default {value}, for our inserts.")
+        _set_default(draft, table, column, f"{NEUTRAL[column.family]}::{column.type}", NEUTRAL[column.family])
     elif column.labels or column.family == "N":
-        note = f"Which value shall {where} have in the rows that we insert?"
+        note = f"Which value shall {where} have in the rows that we insert? It also applies if your code omits it."
+        alter = f"alter table {table.sql} alter {column.sql}"
         draft.ask(note, *(f"{alter} set default {literal(value)};" for value in column.labels or ["1"]))
     else:
         allow_null(draft, table, column)
+
+
+def keep_long_texts_savable(draft: Draft) -> None:
+    """Build no B-tree for what is searchable today, unless the reader asks for it, and none for later long texts."""
+    note = (
+        "This file indexes keys, principals' names and mail addresses. It also starts an index build for each sortable"
+        " attribute, each searchable one that is not full_text_only, and each type that is_external_source_target. A"
+        " value over 2,700 bytes, or text in a sortable number, then cannot be saved, so first clear such flags."
+    )
+    table = draft.table("ddm_entity_type_attribute")
+    if table is None or "full_text_only" in table.columns:
+        return draft.ask(note)
+    # USING fires no trigger. A generated column would be NULL in the platform's BEFORE triggers.
+    fill = f"alter table {table.sql} alter full_text_only type boolean using"
+    draft.propose(
+        f"alter table {table.sql} add column full_text_only boolean default false;",
+        f"{fill} searchable or {IS_LONG_TEXT};",
+        *_fill_by_trigger(draft, table, "full_text_only", f"new.full_text_only or new.{IS_LONG_TEXT}", "data_type"),
+    )
+    note += " Texts, JSON and all that is searchable today become full_text_only. To give filters on short values"
+    return draft.ask(f"{note} an index, name the long types.", f"{fill} data_type::text in (<long_types>);")
 
 
 def derive_tenants(draft: Draft) -> None:
@@ -43,35 +69,39 @@ def derive_tenants(draft: Draft) -> None:
         if table is None or "tenant_id" in table.columns or "tenant_id" not in draft.contract.needs(name):
             continue
         if tenant := _parents_tenant(draft, table, "new"):
-            # They would take the copy for an edit of each row.
             triggers = [draft.quoted(each.name) for each in draft.catalog.triggers if each.table == name]
-            draft.propose(
+            draft.confirm(
+                f"{name} gets a mandatory tenant_id from its parent row, which each login that inserts must see.",
                 f"alter table {table.sql} add column tenant_id uuid;",
+                # They would take the copy for an edit of each row.
                 *(f"alter table {table.sql} disable trigger {trigger};" for trigger in triggers),
                 f"update {table.sql} t set tenant_id = {_parents_tenant(draft, table, 't')};",
                 *(f"alter table {table.sql} enable trigger {trigger};" for trigger in triggers),
-                *_fill_by_trigger(draft, table, "tenant_id", tenant),
+                *_fill_by_trigger(draft, table, "tenant_id", f"coalesce(new.tenant_id, {tenant})"),
                 f"alter table {table.sql} alter tenant_id set not null;",
-                note=f"{name} gets the column tenant_id, which is copied from the parent row.",
             )
 
 
 def allow_null(draft: Draft, table: Table, column: Column) -> None:
     """Take the rule away that a column has a value."""
-    note = f"{table.name}.{column.name} may now be NULL, as it is in rows that we write. Your code must expect that."
-    draft.propose(f"alter table {table.sql} alter {column.sql} drop not null;", note=note)
+    note = f"{table.name}.{column.name} is NULL in some rows that we write. Your code must expect and may store that."
+    draft.confirm(note, f"alter table {table.sql} alter {column.sql} drop not null;")
 
 
 def replace_session_defaults(draft: Draft) -> None:
     """A default that takes the author from the application's session has no value in a job."""
-    for name in draft.contract.tables:
-        table, filled = draft.table(name), draft.contract.values(name, "insert")
-        if table is None or not filled:
-            continue
-        for column in table.referring_to(PRINCIPALS):
-            is_theirs = column.default not in (None, ACTING_PRINCIPAL) and column.name not in filled
-            if is_theirs and draft.value(f"select {column.default}") is None:
+    for table in filter(None, map(draft.table, draft.contract.tables)):
+        filled = draft.contract.values(table.name, "insert")
+        for column in table.referring_to(PRINCIPALS) if filled else ():
+            is_theirs = column.default and ACTING_PRINCIPAL not in column.default and column.name not in filled
+            if is_theirs and (column.is_not_null or table.name not in UPLOADS):
                 _default_to_acting_principal(draft, table, column)
+
+
+def past_policies(table: Table, *statements: str) -> list[str]:
+    """Let statements of a table's owner reach all its rows."""
+    alter = f"alter table {table.sql} {{}}force row level security;"
+    return [alter.format("no "), *statements, alter.format("")] if table.forces_row_security else [*statements]
 
 
 def add_principals(draft: Draft) -> None:
@@ -97,13 +127,10 @@ def add_principals(draft: Draft) -> None:
             )
     if not statements:
         return
-    if table.forces_row_security:
-        statements.insert(0, f"alter table {table.sql} no force row level security;")
-        statements.append(f"alter table {table.sql} force row level security;")
     note = 'The audit log names two new principals: "job runner", and "unknown" for logins without a principal.'
     if mandatory:
         note += f" Check their {listed(column.name for column in mandatory)}."
-    draft.propose(*statements, note=note)
+    draft.propose(*past_policies(table, *statements), note=note)
 
 
 def _value_for(column: Column, name: str) -> str:
@@ -119,12 +146,21 @@ def _value_for(column: Column, name: str) -> str:
 def _default_to_acting_principal(draft: Draft, table: Table, column: Column) -> None:
     if ACTING_PRINCIPAL not in draft.catalog.routines:
         _create_acting_principal(draft)
-    value = f"coalesce({column.default}, {ACTING_PRINCIPAL})" if column.default else ACTING_PRINCIPAL
     who = "the import's uploader" if table.name == "ddm_entity" and _uploader(draft) else "the login's principal"
-    draft.propose(
-        f"alter table {table.sql} alter {column.sql} set default {value};",
-        note=f'{table.name}.{column.name} defaults to {who}, or else to "unknown", also if your own code omits it.',
-    )
+    _set_default(draft, table, column, ACTING_PRINCIPAL, f'{who}, or else "unknown",')
+
+
+def _set_default(draft: Draft, table: Table, column: Column, value: str, description: str) -> None:
+    """Add a value for our inserts. The application's own keep their default, unless we cannot tell them apart."""
+    if table.name not in UPLOADS:
+        value = f"case when {IS_OUR_WRITE} then {value} end"
+    value = f"coalesce({column.default}, {value})" if column.default else value
+    statement = f"alter table {table.sql} alter {column.sql} set default {value};"
+    note = f"{table.name}.{column.name} gets {description} in the rows that we insert"
+    if table.name in UPLOADS:
+        draft.confirm(f"{note}, and also if your own code omits it.", statement)
+    else:
+        draft.propose(statement, note=f"{note}.")
 
 
 def _uploader(draft: Draft) -> Column | None:
@@ -167,12 +203,12 @@ def _parents_tenant(draft: Draft, table: Table, row: str) -> str | None:
     return None
 
 
-def _fill_by_trigger(draft: Draft, table: Table, name: str, value: str) -> tuple[str, str]:
+def _fill_by_trigger(draft: Draft, table: Table, name: str, value: str, source: str = "", when: str = "") -> list[str]:
     """Triggers fire in the order of their names, so the platform's own will see the value."""
-    function, column = draft.quoted(f"fill_{table.name}_{name}"), draft.quoted(name)
-    body = f"\nbegin\n  new.{column} := coalesce(new.{column}, {value});\n  return new;\nend\n"
-    return (
+    function, trigger = draft.quoted(f"fill_{table.name}_{name}"), draft.quoted(f"_fill_{name}")
+    body = f"\nbegin\n  new.{draft.quoted(name)} := {value};\n  return new;\nend\n"
+    return [
         f"create function mdm.{function}() returns trigger language plpgsql as {dollar_quoted(body)};",
-        f"create trigger {draft.quoted(f'_fill_{name}')} before insert on {table.sql}\n"
-        f"for each row execute function mdm.{function}();",
-    )
+        f"create trigger {trigger} before insert{source and f' or update of {source}'} on {table.sql}\n"
+        f"for each row {when and f'when ({when}) '}execute function mdm.{function}();",
+    ]

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Final
 
 from jobrunner.db.plan.catalog import Column, Need, Table
-from jobrunner.db.plan.columns import CHECKS, add_labels
+from jobrunner.db.plan.columns import CHECKS, add_labels, ask_for_time_zone
 from jobrunner.db.plan.draft import Draft, Part, Rename, dollar_quoted, listed, literal
 from jobrunner.db.plan.renames import candidates, find_table, match_columns, rename_key
 from jobrunner.db.plan.routines import open_to_jobs
@@ -32,6 +32,7 @@ def set_outbox_aside(draft: Draft) -> None:
     needs = draft.contract.needs(OUTBOX).values()
     if all(need.name in table.columns and need.accepts(table.columns[need.name]) for need in needs):
         draft.propose(note=f"Our retention deletes the dispatched events of {OUTBOX}.")
+        _ask_about_event_time(draft, table)
         return
     for name in filter(draft.table, (OUTBOX, "aa_webhook_delivery")):
         aside = name.replace("aa_", "platform_", 1)
@@ -50,9 +51,10 @@ def feed_outbox(draft: Draft) -> None:
         if name not in table.columns:
             draft.ask(f"Each event of {table.name} needs its {name}. Rename your column, or add and fill one.")
     _prepare_status(draft, table)
+    _ask_about_event_time(draft, table)
     values = _event_values(table)
     call = f"perform mdm.feed_outbox({literal(table.sql)}, {dollar_quoted(listed(values))});"
-    note = f"We post the pending events of {table.name}, with this type, object type, object ID and payload: "
+    note = f"We post the pending events of {table.name}, old ones too, with this type, object type, ID and payload: "
     if any(value.startswith("<") for value in values):
         draft.ask(f"{note}{listed(values)}. Name the missing columns.", call, part=Part.CONNECT)
     else:
@@ -94,6 +96,19 @@ def connect_endpoints(draft: Draft) -> None:
         note=f"We post to the endpoints in {table.name}, sign with their secrets, which must not be encrypted, and"
         f" switch off {values['enabled']} for one that is gone.",
     )
+
+
+def _ask_about_event_time(draft: Draft, table: Table) -> None:
+    """Consumers order an object's events by this time."""
+    column = table.columns.get("created_at")
+    if column and column.type.endswith("without time zone"):
+        ask_for_time_zone(draft, table, column)
+    if column and column.family == "D" and column.default and "clock_timestamp()" not in column.default:
+        draft.ask(
+            f"Consumers keep the event with the latest {table.name}.created_at, but a later edit can have an earlier"
+            " now(). Use this default, unless your code relies on equal times within a transaction.",
+            f"alter table {table.sql} alter created_at set default clock_timestamp();",
+        )
 
 
 def _prepare_status(draft: Draft, table: Table) -> None:
