@@ -17,9 +17,10 @@ as $$
 $$;
 
 -- Returns what an error text shares with similar ones: its first line, with addresses, IDs and numbers masked.
--- The first status code, such as 451 or 503, stays if it starts a message, because it tells problems apart. The
--- function is idempotent. The patterns have no backslash, which a session with standard_conforming_strings off would
--- read as an escape.
+-- The first status code, such as 451 or 503, stays if it starts a message, because it tells problems apart.
+-- The function must be idempotent, because a filter takes either an error or its fingerprint. White space becomes
+-- single spaces between words, which is all that a page or terminal shows of it. The patterns have no backslash, which
+-- a session with standard_conforming_strings off would read as an escape.
 create or replace function mdm._error_fingerprint(p_error text)
 returns text
 language plpgsql
@@ -35,13 +36,14 @@ begin
     v_line := regexp_replace(left(v_line, 299), '[[:alnum:]_.:/@<>-]{1,40}$', '') || '0';
     v_after := case when v_after <= length(v_line) then v_after else 0 end;
   end if;
-  if v_after = 0 then
-    return regexp_replace(v_line, c_varying, '…', 'g');
-  end if;
-  return concat(
-    regexp_replace(left(v_line, v_after - 4), c_varying, '…', 'g'),
-    substr(v_line, v_after - 3, 3),
-    regexp_replace(substr(v_line, v_after), c_varying, '…', 'g'));
+  v_line := case v_after
+    when 0 then regexp_replace(v_line, c_varying, '…', 'g')
+    else concat(
+      regexp_replace(left(v_line, v_after - 4), c_varying, '…', 'g'),
+      substr(v_line, v_after - 3, 3),
+      regexp_replace(substr(v_line, v_after), c_varying, '…', 'g'))
+  end;
+  return array_to_string(array_remove(string_to_array(translate(v_line, E'\t\r', '  '), ' '), ''), ' ');
 end
 $$;
 

@@ -21,7 +21,7 @@ from jobrunner.cli.filters import (
     warn_of_unknown_kind,
 )
 from jobrunner.cli.job_output import say_cut, say_none, show_details, show_list
-from jobrunner.cli.output import cell
+from jobrunner.cli.output import cell, shell_word, show_columns, show_json
 from jobrunner.cli.session import open_session
 from jobrunner.cli.workflows import replay_notes
 from jobrunner.db.call import Call
@@ -49,14 +49,6 @@ COLUMNS: Final = frozendict(
     attempts="attempts",
     died="completed_at",
     last_error="last_error",
-)
-GROUP_COLUMNS: Final = frozendict(
-    jobs="jobs",
-    kind="job_kind",
-    task="task",
-    tenants="tenants",
-    last="last_at",
-    error="similar_error",
 )
 
 SomeIds = Annotated[
@@ -166,9 +158,25 @@ def _list_groups(filter: dict[str, Any], limit: int, dsn: str | None, as_json: b
         warn_of_unknown_kind(session, filter.get("job_kind"))
         groups = session.run(group_dead_jobs(filter))
     say_none(groups, NONE)
-    show_list(groups[:limit], GROUP_COLUMNS, as_json=as_json)
+    if as_json:
+        show_json([each._asdict() for each in groups[:limit]])
+    else:
+        _show_groups(groups, limit)
     if len(groups) > limit:
         typer.echo(f"only the largest {limit:,} of {len(groups):,} groups are shown: raise --limit", err=True)
     if before := operator.uncounted_before(groups):
         counted = f"only the latest {operator.COUNTED_DEAD_JOBS:,} matching jobs are counted"
         typer.echo(f"{counted}: for older ones, pass --before {before}", err=True)
+
+
+def _show_groups(groups: list[Any], limit: int) -> None:
+    """Print each pattern whole and quoted, because a part of it can be the pattern of another group."""
+    shared_kinds = {each.job_kind for each in groups if each.task}
+    head = ["jobs", "kind", *(["task"] if shared_kinds else []), "tenants", "last", "error"]
+    rows = []
+    for each in groups[:limit]:
+        # A job that names no task goes by its kind. Without that filter, its group would take the kind's tasks along.
+        task = each.task or (each.job_kind if each.job_kind in shared_kinds else None)
+        tasks = [task] if shared_kinds else []
+        rows.append([each.jobs, each.job_kind, *tasks, each.tenants, each.last_at, shell_word(each.similar_error)])
+    show_columns(head, rows, cut=None)
