@@ -124,6 +124,34 @@ begin
 end
 $$;
 
+-- Describes the reactions that these unfinished jobs would get if they died, but do not get if they are cancelled.
+-- A job that has never run has nothing to undo, and is left out.
+create or replace function mdm._skipped_reactions(p_job_ids bigint[])
+returns table (job_id bigint, reason text, detail text, job_kind text)
+language plpgsql
+stable
+parallel safe
+as $$
+begin
+  return query
+    select d.id, 'reaction skipped',
+      concat(format('on_death (%s) will not run, because the kind does not have react_to_cancel', d.on_death), (
+        select format('; if you cancel only job %s, which has stopped for a repair, its parent''s wait fails instead, '
+          'and on_death may run', min(s.id))
+        from unnest(mdm._unfinished_descendants(array[d.id])) s (id)
+        where mdm._needs_repair(s.id) and d.id in (select mdm._waiting_ancestors(s.id))
+        having count(*) > 0)),
+      d.on_death
+    from mdm._reactions_due(p_job_ids, false) d
+    where d.id not in (select c.id from mdm._reactions_due(p_job_ids, true) c)
+      and (
+        select mdm._shows_a_run(j) or mdm._has_waited_or_continued(j.id)
+          or exists (select from mdm._attempts_of(j.id))
+        from mdm.aa_job j
+        where j.id = d.id);
+end
+$$;
+
 -- Describes the other parents and batch callbacks that wait for these jobs, which are about to end without being done.
 -- A wait that something else has decided is left out, and so is a job that this login cannot see.
 create or replace function mdm._waiter_notes(p_job_ids bigint[])
@@ -141,6 +169,7 @@ begin
           else 'the wait for a child will fail, so the parent may die too'
         end,
         ', and run on_death (' || r.on_death || ')',
+        (select ' again (it ' || p.fact || ')' from mdm._past_reactions(j.id) p where p.job_kind = r.on_death),
         case when exists (select from mdm._waiting_ancestors(j.id)) then '; so may the jobs that wait for it' end),
       r.on_death
     from (

@@ -60,6 +60,8 @@ begin
       union all
       select r.* from mdm._reaction_notes(c_unfinished_ids, c_is_cancel, c_deleted_ids) r
       union all
+      select s.* from mdm._skipped_reactions(c_unfinished_ids) s where c_is_cancel
+      union all
       select n.id, 'celery', 'Celery will mark the task as revoked, and fail a chord that waits for it', null
       from mdm._celery_notices(c_unfinished_ids, c_notice_kinds) n
       where c_is_cancel
@@ -87,6 +89,7 @@ comment on function mdm.explain_action(text, bigint[]) is
   'Returns what the action stop, discard, replay, recover (pass all the jobs of the runner) or signal (pass those that '
   'wait) would do besides changing these jobs. It changes and locks nothing. reason is "repair" (the job has stopped '
   'for one), "child" or "superseded" (it is changed too), "death", "reaction", "reaction waits", "reaction lost", '
-  '"celery" (Celery is told), "parent" (its wait will fail), "batch" (this callback loses a member) or "shared '
-  'signal". details has the kind of on_death. A replay also has the rows of explain_replay. Jobs that the action '
-  'would refuse, or that the login cannot see, are left out. Raises MJ005 for another action.';
+  '"reaction skipped" (the job has begun, and only its death would run on_death), "celery" (Celery is told), "parent" '
+  '(its wait will fail), "batch" (this callback loses a member) or "shared signal". details has the kind of on_death. '
+  'A replay also has the rows of explain_replay. Jobs that the action would refuse, or that the login cannot see, are '
+  'left out. Raises MJ005 for another action.';

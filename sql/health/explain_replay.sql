@@ -34,6 +34,7 @@ $$;
 comment on function mdm.explain_replay(bigint[]) is
   'Returns warnings about replaying these jobs, and the children that would be replayed with them. reason is "created '
   'anew" if children cannot be replayed and so start from the beginning (details has child_ids), "work undone" if '
-  'on_death has run or is under way (on_death, reaction_ids), or "failure stays" if a failed wait is not repeated. It '
-  'is "parent dead" (parent_id), "callback dead" (callback_id) or "members dead" (member_id) if such a job is dead or '
-  'cancelled, and not among them. Jobs that cannot be replayed are left out.';
+  'on_death has run or is under way (on_death, reaction_ids) for the job or for one above it (ancestor_id), or '
+  '"failure stays" if a failed wait is not repeated. It is "parent dead" (parent_id), "callback dead" (callback_id) or '
+  '"members dead" (member_id) if such a job is dead or cancelled, and not among them. Jobs that cannot be replayed are '
+  'left out.';

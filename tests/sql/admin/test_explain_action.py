@@ -23,6 +23,7 @@ from factories.jobs import (
     violations,
 )
 from factories.waits import CHILD, continue_job, open_wait, resolve, resume, start_parent, stop_for_repair, wait
+from incli import run
 
 KINDS = {
     "plain": {},
@@ -40,6 +41,13 @@ OPEN_ITEMS = """
     where w.state = 'open' and j.status = 'pending'"""
 REACTED = "select (context ->> 'reaction_to')::bigint from mdm.aa_job where job_kind = 'undo' and id > %s"
 REFUSED = "select job_id from mdm.aa_job_refused_reaction"
+BEGUN = """
+    select j.id
+    from mdm.aa_job j
+    join mdm.aa_job_kind k using (job_kind)
+    where k.on_death = 'undo'
+      and j.completed_at is null
+      and (j.claimed_together is not null or j.id in (select job_id from mdm.aa_job_continuation))"""
 ITEMS = "select job_id, wait_no, child_id from mdm.aa_job_wait_item where child_id is not null"
 REPLAY_NOTES = ("created anew", "work undone", "parent dead", "callback dead", "members dead", "failure stays")
 
@@ -92,7 +100,7 @@ def observed(conn, action, job_ids, act):
     """Act, and return from the changes of the tables what explain_action should have said."""
     before = {job["id"]: job["status"] for job in rows(conn, JOBS)}
     last_id, items = value(conn, "select max(id) from mdm.aa_job"), rows(conn, OPEN_ITEMS)
-    waiting = set(column(conn, REFUSED))
+    waiting, begun = set(column(conn, REFUSED)), set(column(conn, BEGUN))
     act()
     after = {job["id"]: job["status"] for job in rows(conn, JOBS)}
     changed = {job_id for job_id, status in before.items() if after.get(job_id) != status}
@@ -103,6 +111,7 @@ def observed(conn, action, job_ids, act):
         "death": ended if action == "recover" else (),
         "reaction": column(conn, REACTED, last_id),
         "reaction waits": set(column(conn, REFUSED)) - waiting,
+        "reaction skipped": (ended & begun).difference(column(conn, REACTED, last_id), column(conn, REFUSED)),
         "parent": {job_id for job_id, wait_no in losers if wait_no} - ended,
         "batch": {job_id for job_id, wait_no in losers if not wait_no} - ended,
     }
@@ -157,7 +166,7 @@ def test_preview_equals_what_the_action_does(conn, connect, seed):
         others = {"repair", "reaction lost", *REPLAY_NOTES}  # the next test has those of a replay
         assert {reason: said[reason] for reason in said.keys() - others} == done, (action, job_ids)
         seen |= done.keys()
-    assert seen >= {"child", "reaction", "reaction waits", "parent", "batch"}
+    assert seen >= {"child", "reaction", "reaction waits", "reaction skipped", "parent", "batch"}
     assert violations(conn) == {}
 
 
@@ -168,9 +177,18 @@ def observed_replay(conn, job_ids):
     after, kept = {job["id"]: job["status"] for job in rows(conn, JOBS)}, set(conn.execute(ITEMS))
     replayed = {job_id for job_id in before if after[job_id] != before[job_id]}
     dead = {job_id for job_id, status in after.items() if status in STATES["replay"]}
+    reacted = set(column(conn, REACTED + " and status <> 'failed'", 0))
+    latest = dict(conn.execute("select id, mdm._latest_job(id) from mdm.aa_job").fetchall())
+
+    def above(job_id):
+        found = {job_id}
+        while more := {i for parent, _, child in items if child in found for i in (parent, latest[parent])} - found:
+            found |= more
+        return found
+
     found = {
         "created anew": {parent for parent, _, _ in items - kept},
-        "work undone": replayed.intersection(column(conn, REACTED + " and status <> 'failed'", 0)),
+        "work undone": {job_id for job_id in replayed if reacted & ({job_id} | (above(job_id) - replayed))},
         "parent dead": {child for parent, no, child in items if no and child in replayed and parent in dead},
         "callback dead": {child for parent, no, child in items if not no and child in replayed and parent in dead},
         "members dead": {parent for parent, no, child in items if not no and parent in replayed and child in dead},
@@ -225,6 +243,50 @@ def test_replay_names_the_discarded_child_that_starts_again(conn):
     call(conn, "replay_job", job_id=parent["id"])
     wait(conn, claim_one(conn, "parent"), CHILD)
     assert claim_one(conn)["id"] > child_id
+
+
+def start_order(conn):
+    """Return an order that waits for its shipment. If the order dies, it is refunded."""
+    make_kind(conn, "order", on_death=make_kind(conn, "refund"))
+    order = start_parent(conn, "order")
+    wait(conn, order, {"job_kind": make_kind(conn, "ship")})
+    return order["id"]
+
+
+@pytest.mark.parametrize("has_continued", [False, True])
+def test_replay_of_a_child_names_the_reaction_of_its_workflow(conn, dsn, has_continued):
+    order_id, ship = start_order(conn), claim_one(conn, "ship")
+    fail(conn, ship, retryable=False)
+    order, _ = resume(conn, kind="order")
+    if has_continued:
+        order_id = continue_job(conn, order)
+        order = claim_one(conn, "order")
+    assert said(conn, "replay", ship["id"]) == {}
+    fail(conn, order, retryable=False)
+    finish(conn, claim_one(conn, "refund"))
+    warning = f"on_death (refund) has already run for job {order_id}, which waited for it"
+    assert said(conn, "replay", ship["id"])["work undone"].startswith(warning)
+    for command in (["explain"], ["dlq", "show"], ["dlq", "replay"]):
+        assert warning in "".join(run(dsn, *command, str(ship["id"]))[1:])
+    notes = call(conn, "explain_action", action="replay", job_ids=[order_id, ship["id"]])
+    assert [note["job_id"] for note in notes if note["reason"] == "work undone"] == [order_id]
+
+
+def test_cancelling_a_workflow_names_the_reaction_that_cancelling_its_child_would_not_skip(conn, dsn):
+    order_id, ship_id = start_order(conn), stop_for_repair(conn, "ship")
+    for action in ("stop", "discard"):
+        warning = said(conn, action, order_id)["reaction skipped"]
+        assert warning.startswith("on_death (refund) will not run")
+        assert f"if you cancel only job {ship_id}" in warning
+    assert warning in run(dsn, "cancel", str(order_id))[2]
+    assert said(conn, "stop", enqueue(conn, "order", available_at="2100-01-01Z")) == {}
+    assert "and run on_death (refund)" in said(conn, "stop", ship_id)["parent"]
+    call(conn, "stop_job", job_id=ship_id)
+    fail(conn, resume(conn, kind="order")[0], retryable=False)
+    finish(conn, claim_one(conn, "refund"))
+    call(conn, "replay_job", job_id=order_id)
+    wait(conn, claim_one(conn, "order"), {"job_kind": "ship"})
+    assert "and run on_death (refund) again (it has already run)" in said(conn, "stop", ship_id)["parent"]
 
 
 def test_reaction_is_remembered_after_a_replay_and_a_second_stop(conn):
@@ -295,12 +357,13 @@ def test_preview_names_the_parent_and_batch_without_locking_them(conn, connect):
     assert {note["reason"]: note["detail"] for note in notes} == {
         "repair": "stopped for a repair, and could be replayed instead",
         "reaction": "on_death (undo) will run, and a replay does not undo that",
+        "reaction skipped": "on_death (undo) will not run, because the kind does not have react_to_cancel",
         "parent": "the wait for a child will fail, so the parent may die too, and run on_death (undo); so may the jobs"
         " that wait for it",
         "batch": "the batch will end without a member's work, so its callback may die too",
     }
     assert explained(conn, "replay", child_id) == {"repair": [child_id]}
-    assert explained(conn, "stop", parent["id"]).keys() == {"child", "reaction", "parent"}
+    assert explained(conn, "stop", parent["id"]).keys() == {"child", "reaction", "reaction skipped", "parent"}
     with refused("MJ005", match="unknown action"):
         explained(conn, "run", child_id)
 
