@@ -3,11 +3,13 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, LiteralString
+from math import inf
+from typing import Any, Final, LiteralString, NamedTuple
 from uuid import UUID
 
 import psycopg
 
+from jobrunner.db.call import Call
 from jobrunner.db.queries import confirmed, cool_downs, dashboard, effects, operator, tenants
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
@@ -23,6 +25,7 @@ NOT_ALLOWED_BOUND: Final = (
     "All tenants share kinds and limits, so this action needs a login that is not bound to tenants."
 )
 PAUSES: Final = {"1": "for an hour", "24": "for a day", "": "until resumed"}
+SAME_END: Final = "same"
 SCHEDULE_RESULTS: Final = {
     "pause-schedule": "Schedule {name} is paused.",
     "resume-schedule": "Schedule {name} was resumed.",
@@ -47,6 +50,13 @@ class Action:
     effect: str
     preview: Callable[[Login, str, Fields], Preview]
     perform: Callable[[Login, str, Fields, Any], str]
+
+
+class Pause(NamedTuple):
+    """A kind's pause, as its form carries it."""
+
+    end: float  # a POSIX timestamp, or infinity
+    reason: str | None
 
 
 def allowed(login: Login) -> set[str]:
@@ -97,38 +107,56 @@ def _preview_kind(login: Login, verb: str, fields: Fields) -> Preview:
     if verb == "resume":
         return Preview(kind, pause, facts=facts)
     effect = pause_effect(kind, stops_jobs=login.ask(operator.pause_stops_jobs(kind)))
-    is_endless, reason = pause or (False, None)
-    inputs = {"hours": "" if is_endless else "1", "reason": reason or ""}
-    return Preview(kind, pause, effect, facts, inputs=inputs, choices={"hours": PAUSES})
+    choices = {SAME_END: "keep the present end"} | PAUSES if pause else PAUSES
+    inputs = {"hours": next(iter(choices)), "reason": (pause and pause.reason) or ""}
+    return Preview(kind, pause, effect, facts, inputs=inputs, choices={"hours": choices})
 
 
-def _present_pause(ask: dashboard.Ask, name: str) -> tuple[list[Any] | None, list[tuple[str, str]]]:
-    """Return what tells a kind's pause from another, and its description. `extend_pause` may keep moving its end."""
+def _present_pause(ask: dashboard.Ask, name: str) -> tuple[Pause | None, list[tuple[str, str]]]:
+    """Return a kind's pause, and its description."""
     for kind in ask(dashboard.job_kinds()):
         if kind.job_kind == name and kind.paused:
             until = timestamp(kind.paused_until) if kind.paused_until else "resumed"
             text = f"until {until}: {kind.paused_reason}" if kind.paused_reason else f"until {until}"
-            return [kind.paused_until is None, kind.paused_reason], [("Paused", text)]
+            return Pause(_end(kind.paused_until), kind.paused_reason), [("Paused", text)]
     return None, []
 
 
+def _end(until: datetime | None) -> float:
+    return until.timestamp() if until else inf
+
+
+def _check_pause(ask: dashboard.Ask, kind: str, shown: Pause | None, new_end: float | None) -> None:
+    """Raise Mistake unless the pause is the one that was shown. `new_end` is None if the end stays.
+
+    `extend_pause` may keep moving the end, so a later one passes unless the action would cut it short.
+    """
+    pause, _ = _present_pause(ask, kind)
+    if pause is None:
+        if new_end is None:
+            cause = f"Nothing was changed, because {kind} is no longer paused. Confirm again to pause it."
+            raise Mistake({"": cause}, ["reason"])
+    elif pause != shown and not (shown and pause.reason == shown.reason and shown.end < pause.end <= (new_end or inf)):
+        cause = f"Nothing was changed, because {kind} was paused meanwhile. Confirm again to override that pause."
+        raise Mistake({"": cause}, ["hours", "reason"])
+
+
 def _change_kind(login: Login, verb: str, fields: Fields, shown: Any) -> str:
-    kind = fields["job_kind"]
+    kind, reason, now = fields["job_kind"], fields.get("reason") or None, datetime.now(UTC)
 
-    def check(ask: dashboard.Ask) -> None:
-        if _present_pause(ask, kind)[0] not in (None, shown):
-            cause = f"Nothing was changed, because {kind} was paused meanwhile. Confirm again to override that pause."
-            raise Mistake({"": cause}, ["hours", "reason"])
+    def change(call: Call[None], new_end: float | None) -> None:
+        login.change_setting(kind, call, lambda ask: _check_pause(ask, kind, shown and Pause(*shown), new_end))
 
-    if verb == "pause":
-        hours = int(fields.get("hours") or 0)
-        until = datetime.now(UTC) + timedelta(hours=hours) if hours else None
-        reason = fields.get("reason") or None
-        pause = operator.pause_kind(job_kind=kind, until=until, reason=reason, actor_principal_id=None)
-        login.change_setting(kind, pause, check)
-        return f"{kind} is paused {PAUSES.get(str(hours or ''), f'for {hours} hours')}."
-    login.change_setting(kind, operator.resume_kind(job_kind=kind, actor_principal_id=None), check)
-    return f"{kind} was resumed."
+    if verb == "resume":
+        change(operator.resume_kind(job_kind=kind, actor_principal_id=None), _end(now))
+        return f"{kind} was resumed."
+    if fields.get("hours") == SAME_END:
+        change(operator.set_pause_reason(kind, reason), None)
+        return f"{kind} stays paused, with the same end."
+    hours = int(fields.get("hours") or 0)
+    until = now + timedelta(hours=hours) if hours else None
+    change(operator.pause_kind(job_kind=kind, until=until, reason=reason, actor_principal_id=None), _end(until))
+    return f"{kind} is paused {PAUSES.get(str(hours or ''), f'for {hours} hours')}."
 
 
 def _preview_cool_down(login: Login, verb: str, fields: Fields) -> Preview:

@@ -1,5 +1,6 @@
 """A confirmation does what it showed, once."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from urllib.parse import urlencode
@@ -483,6 +484,42 @@ def test_pause_that_was_not_shown_is_neither_shortened_nor_ended(admin, conn, ve
 
     call(conn, "pause_kind", job_kind="reindex", until="2100-01-02", reason="deployment")
     form = opened(admin, verb, {"job_kind": "reindex", "hours": "1"})
-    call(conn, "pause_kind", job_kind="reindex", until="2100-01-03", reason="deployment")  # only extended
-    said = send_form(admin, verb, form)
+    call(conn, "pause_kind", job_kind="reindex", until="2100-01-03", reason="deployment")
+    before = every_row(conn)
+    page = admin.post(f"/act/{verb}", **form).text
+    assert "reindex was paused meanwhile" in page
+    assert every_row(conn) == before
+    said = send_form(admin, verb, hidden_fields(page), hours="1")
     assert ("reindex is paused for an hour." if verb == "pause" else "reindex was resumed.") in said
+
+
+def pause_of(conn):
+    query = "select paused_until::text, paused_reason from mdm.aa_job_kind where job_kind = 'reindex'"
+    return conn.execute(query).fetchone()
+
+
+@pytest.mark.parametrize("until", ["2100-01-01 00:00:00.123456Z", "infinity"])
+def test_pause_keeps_its_end_when_its_reason_is_edited(admin, conn, until):
+    call(conn, "pause_kind", job_kind="reindex", until=until, reason="deployment")
+    end, _ = pause_of(conn)
+    page = admin.get("/act/pause?job_kind=reindex").text
+    [hours] = re.findall(r'<option value="(\w*)" selected>', page)
+    assert "stays paused" in send_form(admin, "pause", hidden_fields(page), hours=hours, reason="release")
+    assert pause_of(conn) == (end, "release")
+
+    form = admin.form("/act/pause?job_kind=reindex")
+    call(conn, "resume_kind", job_kind="reindex")
+    assert "reindex is no longer paused" in admin.post("/act/pause", **form, hours=hours).text
+    assert pause_of(conn) == (None, None)
+
+
+@pytest.mark.parametrize("hours", ["same", "1"])
+def test_pause_that_a_check_keeps_extending_can_be_changed(admin, conn, hours):
+    extend = "select mdm.extend_pause('reindex', now() + %s::interval, 'a standby lags')"
+    conn.execute(extend, ["2 min"])
+    form = admin.form("/act/pause?job_kind=reindex")
+    conn.execute(extend, ["3 min"])
+    end, _ = pause_of(conn)
+    send_form(admin, "pause", form, hours=hours, reason="repair")
+    assert (pause_of(conn) == (end, "repair")) is (hours == "same")
+    assert pause_of(conn)[1] == "repair"
