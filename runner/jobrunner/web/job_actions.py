@@ -16,6 +16,7 @@ from jobrunner.web.formats import plural
 from jobrunner.web.forms import Fields, Preview, sentence
 from jobrunner.web.logins import Login
 from jobrunner.web.search import PAGE_SIZE, SEARCH_KEYS, filter_of
+from jobrunner.web.views import missing_job
 
 FILTER_LIMIT: Final = 10_000
 SELECTION_LIMIT: Final = 2 * PAGE_SIZE  # a search adds a page of exact key matches
@@ -148,6 +149,8 @@ def _change_each(
         try:
             outcome = login.act(call, keep=keep)
         except psycopg.Error as error:
+            if alone and error.sqlstate == "MJ002":
+                raise missing_job(job_id) from error
             if alone or error.sqlstate not in SKIPPED:
                 raise
             result.notes.append(f"Skipped: {first_line(error)}.")
@@ -196,6 +199,9 @@ def _count_children(login: Login, verb: str, job_ids: Sequence[int]) -> int:
 
 
 def _warnings(login: Login, verb: str, job_ids: Sequence[int]) -> list[str]:
-    """Say what a cancellation does not undo."""
+    """Say what a cancellation does not undo, or that a job which is made due is paused."""
+    if verb == "run" and len(job_ids) == 1:
+        reasons = {each.reason for each in login.ask(operator.explain_job(job_id=job_ids[0]))}
+        return ["Its kind is paused, so it starts only when the pause ends."] if "kind paused" in reasons else []
     imports = login.act(operator.unfinished_imports(job_ids), keep=False) if verb in ABANDONING else []
     return [sentence(import_warning(imports))] if imports else []

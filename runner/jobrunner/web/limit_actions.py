@@ -169,6 +169,8 @@ def _describe_tenant_limits(stored: Any, changes: Fields, now: Fields) -> str:
     if changes.keys() != {"max_running"}:
         rate = f"{now['max_rate']}, with a burst of {now['burst']}" if now["max_rate"] else "the default"
         said.append(f"This tenant's rate for {stored.name} is now {rate}.")
+    if "max_running" not in changes and now["max_running"] == "0":
+        said.append("Its jobs are still held, because its limit is 0.")
     if stored.shared_limit:
         said.append(f"The shared limit {stored.shared_limit} applies as well.")
     return " ".join(said)

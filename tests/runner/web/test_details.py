@@ -84,6 +84,17 @@ def test_pause_of_a_kind_is_extended_with_its_reason(admin, conn):
     assert value(conn, "select max(paused_until) > now() + interval '23 hours' from mdm.aa_job_kind")
 
 
+def test_pages_name_what_still_holds_a_job_or_hides_it(admin, conn):
+    job_id, tenant_id = enqueue(conn, available_at="2100-01-01Z"), make_tenant(conn)
+    assert "kind is paused" not in admin.text(f"/act/run?job_id={job_id}")
+    call(conn, "pause_kind", job_kind="reindex")
+    assert "Its kind is paused" in admin.text(f"/act/run?job_id={job_id}")
+    admin.post("/act/limit", job_kind="reindex", tenant=tenant_id, max_running="0")
+    admin.post("/act/limit", job_kind="reindex", tenant=tenant_id, max_rate="5/s")
+    assert "Its jobs are still held" in admin.text("/")
+    assert "Upper and lower case must match." in admin.text("/jobs?last_error=vat")
+
+
 def test_refusals_name_no_sql_function(admin, conn):
     kind = make_kind(conn, "export")
     call(conn, "set_schedule", name="nightly", cron="0 2 * * *", job_kind=kind)
