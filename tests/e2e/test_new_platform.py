@@ -26,6 +26,8 @@ CONFIRMATION = r"(?m)^do .*review the renames and decisions.*\n"
 NO_CHOICE = r"(?m)^do .*decision \d+ is open.*\n(?!--)"
 CLOCK_DECISION = "Consumers keep the event"
 INDEX_DECISION = "This file indexes"
+VECTOR_DECISION = "Who computes ddm_entity.search_vector"
+RIGHTS_DECISION = "Jobs fire your trigger functions"
 SCAN_DECISION = "Does an attachment's row exist"
 IMPORT_BY_THE_CLERK = f"""
     insert into aa_import (id, tenant_id, entity_type_id, file_name, uploaded_by)
@@ -64,7 +66,7 @@ class File:
         """Settle an open decision by uncommenting the examples that match `choose`, and filling in their blanks."""
         number = re.search(rf"(?m)^-- (\d+)\. .*{re.escape(question)}", self.text)[1]
         stop = rf"(?m)^ *do .*decision {number} is open.*\n((?: *-- .*\n)*)"
-        examples = re.findall(r"(?m)^ *-- (\w.*;)$", re.search(stop, self.text)[1])
+        examples = re.findall(r"(?m)^\w.*(?:\n  .*)*;$", re.sub(r"(?m)^ *-- ", "", re.search(stop, self.text)[1]))
         chosen = [each for each in examples if choose and re.search(choose, each)]
         statements = re.sub(r"<(\w+)>", lambda blank: blanks[blank[1]], "\n".join(chosen))
         self._edit(stop, lambda _: statements + "\n", len(chosen))
@@ -186,6 +188,8 @@ def test_platform_with_its_own_names_runs_all_kinds_after_one_file_and_a_few_edi
     assert "$$topic, 'entity', entity_id, body$$" in file.text
 
     # Unless it is told to stop, psql goes on after an error.
+    file.decide(VECTOR_DECISION, "create trigger")
+    file.decide(RIGHTS_DECISION, "security definer")
     file.decide(SCAN_DECISION, "uploading", not_committed="size_bytes is null")
     file.decide(CLOCK_DECISION, "default")
     file.decide(INDEX_DECISION, "using", long_types="'text'")
@@ -198,7 +202,7 @@ def test_platform_with_its_own_names_runs_all_kinds_after_one_file_and_a_few_edi
     file.accept_the_rest()
     install(young)
     by_hand = file.edits + len(["the installer", "the runner's password", "the indexer's password"])
-    assert by_hand <= 8
+    assert by_hand <= 9
     assert len(PAGE.read_text(encoding="utf-8").split()) + len(file.text.partition("\nbegin;")[0].split()) <= 3000
 
     (young.folder / "acme").mkdir()
@@ -246,6 +250,8 @@ def test_driver_runs_the_file_in_another_database_once_its_decisions_are_settled
     with pytest.raises(psycopg.errors.RaiseException, match=r"decision \d+ is open"):
         young.execute(young.dsn(INSTALLER), file.text)
     assert young.column("select to_regclass('mdm.aa_upload') is not null") == [True]
+    file.decide(VECTOR_DECISION, "create trigger")
+    file.decide(RIGHTS_DECISION, "security definer")
     file.decide(SCAN_DECISION)
     file.decide(INDEX_DECISION)
     file.decide(CLOCK_DECISION)
@@ -277,10 +283,11 @@ def test_platform_with_forced_tenant_policies_and_its_own_vectors_keeps_its_tena
         alter table webhook_subscription force row level security""",
     )
     file = File(platform)
-    assert len(file.listed("Open decisions")) == 7
+    assert len(file.listed("Open decisions")) == 8
     formula = "setweight(words(new.attributes), 'A')"
-    file.decide("You compute search vectors", "entity_vector_for_jobs", formula=formula)
+    file.decide(VECTOR_DECISION, "entity_vector_for_jobs", formula=formula)
     file.decide("Which addresses must get no mail?", "<table>", table="blocked_recipient", column="email")
+    file.decide(RIGHTS_DECISION, "<table>|<function>", table="mdm.ddm_entity_version", function="mdm.words")
     file.decide(SCAN_DECISION)
     file.decide(INDEX_DECISION)
     file.accept_the_rest()
@@ -319,11 +326,12 @@ def test_platform_with_binding_names_gets_the_rest_and_decides_what_cannot_be_in
     )
     file = File(platform)
     assert set(file.renames()) == {"aa_outbox_event", "job_status"}
-    assert len(file.listed("Open decisions")) == 10
+    assert len(file.listed("Open decisions")) == 11
     file.decide("Which column of aa_email_log is our recipient?", "rename mailbox")
     file.decide("row-level security hides rows of mdm.audit_trail from platform", "to platform using")
     file.decide("Which addresses must get no mail?", "^(?!.*<table>)")
-    file.decide("You compute search vectors", "entity_vector_for_jobs", formula="to_tsvector('simple', new.entity_key)")
+    file.decide(VECTOR_DECISION, "entity_vector_for_jobs", formula="to_tsvector('simple', new.entity_key)")
+    file.decide(RIGHTS_DECISION, "security definer")
     file.decide(SCAN_DECISION)
     file.decide(INDEX_DECISION)
     file.accept_the_rest()
@@ -352,6 +360,8 @@ def test_other_shapes_of_the_same_tables_install_without_further_edits(young):
     file = File(young)
     assert "$$topic, coalesce(subject_type::text, 'entity'), subject_id, body$$" in file.text
     assert any("whatever its lifted_at" in each for each in file.listed("Proposals"))
+    file.decide(VECTOR_DECISION, "create trigger")
+    file.decide(RIGHTS_DECISION, "security definer")
     file.decide(SCAN_DECISION)
     file.decide(INDEX_DECISION)
     file.decide(CLOCK_DECISION)
@@ -396,6 +406,8 @@ def test_keys_named_after_their_tables_odd_names_and_an_outbox_with_other_status
         "platform_outbox_event.event_id",
     }
     file.decide("whose status is pending, but yours start as 'new'", "default")
+    file.decide(VECTOR_DECISION, "create trigger")
+    file.decide(RIGHTS_DECISION, "security definer")
     file.decide(SCAN_DECISION)
     file.decide(INDEX_DECISION)
     file.decide(CLOCK_DECISION)
@@ -574,7 +586,7 @@ def test_administrator_of_a_hosted_server_gives_its_tables_to_another_role_and_i
     platform.psql("administrator", "set role platform; alter table mdm.ddm_entity add note text")
 
 
-def test_function_is_redefined_only_if_no_old_name_is_left_in_it(young):
+def test_each_function_with_an_old_name_is_a_decision_and_is_changed_only_where_that_is_certain(young):
     bodies = {
         "certain": "perform e.number, null::scan_state from ddm_entity e join mdm.aa_upload u on true",
         "bare_column": "perform number from ddm_entity",
@@ -592,9 +604,9 @@ def test_function_is_redefined_only_if_no_old_name_is_left_in_it(young):
     )
     file = File(young)
     assert "perform e.entity_key, null::virus_scan_status from ddm_entity e join mdm.aa_import u" in file.text
-    asked = re.findall(r"(?:function mdm\.|your trigger )(\w+)", " ".join(file.listed("Open decisions")))
+    asked = re.findall(r"(?:Your function mdm\.|of your trigger )(\w+)", " ".join(file.listed("Open decisions")))
+    assert set(asked) == {*bodies, "by_argument", "record_change"}
     del bodies["certain"]
-    assert set(asked) == {*bodies, "by_argument"}
     assert [body for body in bodies.values() if body not in file.text] == []
 
 
@@ -618,7 +630,7 @@ def test_what_would_fail_is_an_open_decision_that_names_the_cause(young):
         create trigger sign before insert on mdm.ddm_entity for each row execute function mdm.sign()""",
     )
     file = File(young)
-    assert any("mdm.sign(), which reads app.user_id" in each for each in file.listed("Open decisions"))
+    assert any(RIGHTS_DECISION in each and "mdm.sign()" in each for each in file.listed("Open decisions"))
     assert "\n-- create unique index on mdm.ddm_entity (tenant_id, entity_type_id, entity_key) where" in file.text
     [refused] = [each for each in file.listed("Open decisions") if "new principals" in each]
     assert "violates check constraint" in refused

@@ -12,7 +12,7 @@ from jobrunner.db.plan.catalog import read_catalog, read_contract
 from jobrunner.db.plan.draft import Draft, listed
 from jobrunner.db.queries import bookkeeping
 from jobrunner.errors import SchemaError
-from jobrunner.schema.files import obstacle_files, phase_files
+from jobrunner.schema.files import obstacle_files, phase_files, text_of
 from jobrunner.schema.plain import plain_sql
 from jobrunner.schema.session import (
     REPORT,
@@ -29,6 +29,8 @@ SETTINGS: Final = frozendict(
     {"lock_timeout": "10s", "mdm.engine_only": "off", "mdm.no_roles": "off", "mdm.is_planning": "on"}
 )
 ADVISED_INDEXES: Final = "kinds/setup/indexes.sql"
+LOCKING: Final = "kinds/setup/lock_tables.sql"
+UPDATE_TRIGGERS: Final = "kinds/setup/update_triggers.sql"
 
 
 def plan(dsn: Dsn) -> str:
@@ -54,6 +56,7 @@ def plan(dsn: Dsn) -> str:
         values.add_principals(draft)
         entities.choose_vectors(draft)
         routines.let_jobs_fire_triggers(draft)
+        run_files(conn, [UPDATE_TRIGGERS])
         entities.keep_reindex_out_of_triggers(draft)
         entities.explain_imports(draft)
         entities.ask_when_to_scan(draft)
@@ -63,7 +66,7 @@ def plan(dsn: Dsn) -> str:
         roles.admit_application(draft)
         if missing := [name for name in draft.contract.tables if name not in draft.catalog.tables]:
             draft.propose(note=f"We create these tables, and ignore such data under other names: {listed(missing)}.")
-    return text.render(draft.steps, draft.owner, plain_sql())
+    return text.render(draft.steps, draft.owner, text_of(LOCKING), plain_sql())
 
 
 def _begin(conn: Connection) -> Draft:
@@ -89,7 +92,7 @@ def _begin(conn: Connection) -> Draft:
     list_migrations(conn)
     load_migration_texts(conn)
     preflight = phase_files("preflight")
-    run_files(conn, preflight[: preflight.index(obstacle_files()[0])])
+    run_files(conn, [*preflight[: preflight.index(obstacle_files()[0])], LOCKING])
     roles.lock_tables(draft)
     return draft
 

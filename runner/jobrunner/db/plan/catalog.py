@@ -55,14 +55,14 @@ TABLES: Final = """
     where c.relnamespace = to_regnamespace('mdm') and c.relkind in ('r', 'p', 'v') and not c.relispartition
     order by c.relname"""
 ROUTINES: Final = """
-    select p.proname, p.oid::regprocedure::text, p.prosrc, pg_get_functiondef(p.oid), p.prosecdef,
+    select p.oid::regprocedure::text, p.prosrc, pg_get_functiondef(p.oid), p.prosecdef,
       exists (select from unnest(p.proconfig) s where s like 'search_path=%')
     from pg_proc p
     join pg_language l on l.oid = p.prolang and l.lanname in ('sql', 'plpgsql')
     join pg_namespace n on n.oid = p.pronamespace and n.nspname !~ '^pg_|^information_schema$'
     where p.prokind in ('f', 'p')
       and not exists (select from pg_depend d where d.classid = p.tableoid and d.objid = p.oid and d.deptype = 'e')
-    order by 2"""
+    order by 1"""
 TRIGGERS: Final = """
     select t.tgname, c.relname, t.tgfoid::regprocedure::text, pg_get_triggerdef(t.oid)
     from pg_trigger t
@@ -115,7 +115,6 @@ class Table:
 class Routine:
     """A function or procedure of the platform, in any schema."""
 
-    name: str
     sql: str
     source: str  # empty for a body that PostgreSQL has bound
     definition: str
@@ -206,6 +205,6 @@ def read_catalog(conn: Connection) -> Catalog:
         rows: list[Any] = [(*row, columns.get(row[0], {})) for row in conn.execute(TABLES)]
         return Catalog(
             tables={row[0]: Table(*row) for row in rows},
-            routines={row[1]: Routine(*row) for row in conn.execute(ROUTINES)},
+            routines={row[0]: Routine(*row) for row in conn.execute(ROUTINES)},
             triggers=[Trigger(*row) for row in conn.execute(TRIGGERS)],
         )

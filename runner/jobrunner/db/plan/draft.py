@@ -65,6 +65,12 @@ class Draft:
             self._catalog = read_catalog(self.conn)
         return self._catalog
 
+    @property
+    def writers(self) -> list[str]:
+        """The application's roles: those that were granted INSERT on a table of the contract."""
+        tables = [table for name, table in self.catalog.tables.items() if name in self.contract.tables]
+        return sorted({role for table in tables for role in table.writers} - {self.owner, "mdm_owner"})
+
     def table(self, name: str) -> Table | None:
         """Return a table of the platform, unless it is missing or a view."""
         found = self.catalog.tables.get(name)

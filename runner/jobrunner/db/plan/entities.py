@@ -1,68 +1,46 @@
 """Search vectors, imports and scans on the platform's own tables."""
 
-import re
 from typing import Final
 
-from jobrunner.db.plan.draft import Draft, Part
+from jobrunner.db.plan.draft import Draft, Part, listed
 from jobrunner.db.plan.values import past_policies
+from jobrunner.db.queries.bookkeeping import scalar
 
 ENTITIES: Final = "ddm_entity"
 VECTOR_FUNCTION: Final = "mdm.entity_vector_for_jobs"
-# A row trigger that every update fires. The definition of any other has OF, WHEN or STATEMENT.
-ON_EVERY_UPDATE: Final = re.compile(
-    r"CREATE TRIGGER .+? (?P<time>BEFORE|AFTER) (?:(?P<others>[A-Z ]+) OR )?UPDATE ON \S+"
-    r" FOR EACH ROW (?P<call>EXECUTE .+)"
-)
-IS_EDIT: Final = "to_jsonb(old) - 'search_vector' is distinct from to_jsonb(new) - 'search_vector'"
 # Its grantees also get whatever a later release's trigger calls.
 WRITER_FUNCTIONS: Final = (
     "mdm._entity_search_vector, mdm._search_vector, mdm._default_search_vector, mdm._truncated_search_vector,"
     " mdm.searchable_keys_for_writer"
 )
+WRITERS: Final = """
+    select distinct g.grantee::regrole::text
+    from pg_class c join pg_attribute a on a.attrelid = c.oid, aclexplode(c.relacl || a.attacl) g
+    where c.oid = %s::regclass and g.privilege_type in ('INSERT', 'UPDATE') and g.grantee <> 0
+    order by 1"""
 
 
 def keep_reindex_out_of_triggers(draft: Draft) -> None:
-    """Stop the platform's triggers from taking a new search vector for an edit."""
-    table = draft.table(ENTITIES)
-    if table is None:
-        return
-    for trigger in [each for each in draft.catalog.triggers if each.table == ENTITIES]:
-        parts = ON_EVERY_UPDATE.fullmatch(trigger.definition)
-        if parts is None or trigger.routine not in draft.catalog.routines:
-            continue
-        name, time = draft.quoted(trigger.name), parts["time"].lower()
-        on_rows = f"on {table.sql} for each row"
-        call = parts["call"].replace("EXECUTE FUNCTION", "execute function", 1)
-        statements = []
-        if parts["others"]:  # their condition could not use OLD and NEW
-            statements.append(f"create or replace trigger {name} {time} {parts['others'].lower()} {on_rows}\n{call};")
-            name = draft.quoted(f"{trigger.name}_update")
-        condition = IS_EDIT
-        if time == "before" and any(column.is_generated and column.default for column in table.columns.values()):
-            condition = "old.search_vector is not distinct from new.search_vector"  # NEW as a whole is not allowed
-        statements.append(f"create or replace trigger {name} {time} update {on_rows}\nwhen ({condition})\n{call};")
-        note = f"Your trigger {trigger.name} on {ENTITIES} skips updates that change nothing but the search vector."
-        draft.propose(*statements, note=note)
+    """Stop the triggers that every update fires from taking a new search vector for an edit."""
+    for each in scalar(draft.conn, "select current_setting('mdm.update_triggers')::jsonb"):
+        if not each["has_condition"] and " UPDATE OF " not in each["definition"]:
+            draft.propose(each["statement"], note=f"A reindex does not fire your trigger {each['trigger']}.")
 
 
 def choose_vectors(draft: Draft) -> None:
-    """Add our trigger, or ask for the formula of a platform that computes its own vectors."""
+    """Ask who computes the vectors, unless the file has added their column."""
     table = draft.table(ENTITIES)
     if table is None or "search_vector" not in table.columns:
         return
-    triggers = [each for each in draft.catalog.triggers if each.table == ENTITIES]
-    routines = [draft.catalog.routines.get(each.routine) for each in triggers]
-    texts = [routine.source for routine in routines if routine]
-    texts += [each.definition.partition("EXECUTE")[2] for each in triggers]
-    has_own = any("search_vector" in text.lower() for text in texts)
+    writers = dict.fromkeys([draft.owner, *(role for (role,) in draft.rows(WRITERS, table.sql))])
+    draft.propose(f"grant execute on function {WRITER_FUNCTIONS} to {listed(writers)};", part=Part.CONNECT)
     our_trigger = (
         f"create trigger ddm_entity_search_vector before insert or update on {table.sql}"
-        " for each row execute function mdm._set_search_vector('if changed');",
-        f"grant execute on function {WRITER_FUNCTIONS} to {draft.owner};",
+        " for each row execute function mdm._set_search_vector('if changed');"
     )
-    if has_own or draft.value(f"select true from {table.sql} where search_vector is not null limit 1"):
+    if not draft.has_step(f"{table.sql} add column search_vector"):
         draft.ask(
-            "You compute search vectors yourself. Give a reindex your formula, or leave them to our trigger.",
+            f"Who computes {ENTITIES}.search_vector? If your code or a trigger does, give a reindex your formula.",
             "-- Either your formula, in which new is the entity:",
             # Its body is in quotes, because a bound one would keep the platform from altering the table.
             f"create function {VECTOR_FUNCTION}(new {table.sql}, searchable_keys text[]) returns tsvector"
@@ -70,13 +48,13 @@ def choose_vectors(draft: Draft) -> None:
             f"grant execute on function {VECTOR_FUNCTION} to mdm_owner;",
             f"alter function {VECTOR_FUNCTION} owner to {draft.owner};",
             f"perform mdm.set_search_vector_function('{VECTOR_FUNCTION}');",
-            "-- Or our trigger. Then drop any of yours, and reindex:",
-            *our_trigger,
+            "-- Or our trigger, which replaces the vectors that you write. Then drop any of yours, and reindex:",
+            our_trigger,
             part=Part.CONNECT,
         )
     else:
-        note = f"Our trigger computes {ENTITIES}.search_vector from the searchable attributes. Your code must not."
-        draft.propose(*our_trigger, note=note, part=Part.CONNECT)
+        note = f"Our trigger computes {ENTITIES}.search_vector from the searchable attributes."
+        draft.propose(our_trigger, note=note, part=Part.CONNECT)
 
 
 def explain_imports(draft: Draft) -> None:

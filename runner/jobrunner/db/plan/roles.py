@@ -16,6 +16,12 @@ UPLOAD_FUNCTIONS: Final = (
     "mdm.import_attributes, mdm.create_import, mdm.check_import, mdm.submit_import,\n"
     "  mdm.import_progress, mdm.import_rejects"
 )
+CASCADES_TO_TRIGGERS: Final = """
+    select from pg_constraint k join pg_trigger t on t.tgrelid = k.conrelid and not t.tgisinternal
+    where k.conrelid = %s::regclass and concat(k.confupdtype, k.confdeltype) ~ '[cnd]'"""
+TABLES: Final = """pg_class
+  where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p') and pg_has_role(relowner, 'usage')"""
+LOCK_TABLES: Final = f"do $$ begin perform pg_temp.lock_tables(array(select oid from {TABLES})); end $$;"
 
 
 def find_owner(conn: Connection, catalog: Catalog, contract: Contract) -> str:
@@ -38,22 +44,17 @@ def find_owner(conn: Connection, catalog: Catalog, contract: Contract) -> str:
 
 
 def lock_tables(draft: Draft) -> None:
-    """Take all the locks of the rehearsal at once, so that it cannot deadlock with the application.
+    """Take all locks at once, as the file does, so that the rehearsal cannot deadlock with the application.
 
     Raises SchemaError if the tables are so large that the rehearsal would keep the application waiting.
     """
-    query = """
-        select string_agg(oid::regclass::text, ', '), coalesce(sum(pg_total_relation_size(oid)), 0)::bigint >> 20
-        from pg_class
-        where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p') and pg_has_role(relowner, 'usage')"""
-    [(mine, megabytes)] = draft.rows(query)
+    megabytes = scalar(draft.conn, f"select coalesce(sum(pg_total_relation_size(oid)), 0)::bigint >> 20 from {TABLES}")
     if megabytes > LARGEST_DATABASE_MB:
         raise SchemaError(
             f"the tables of schema mdm hold {megabytes} MB, and --plan would lock them while it tries to rewrite some:"
             f" use a database with at most {LARGEST_DATABASE_MB} MB, such as a copy from `pg_dump --schema-only`"
         )
-    if mine:
-        draft.conn.execute("call pg_temp.run_with_retries(%s)", (f"lock table {mine}",))
+    draft.conn.execute(LOCK_TABLES)
 
 
 def create_roles(draft: Draft) -> None:
@@ -84,15 +85,18 @@ def give_entities_an_owner(draft: Draft) -> None:
             part=Part.ROLES,
         )
         note = f"{table.name} now belongs to {role}, so that the indexer owns nothing else. {table.owner} is a member."
-        draft.propose(f"alter table {table.sql} owner to {role};", note=note)
+        statement = f"alter table {table.sql} owner to {role};"
+        if draft.rows(CASCADES_TO_TRIGGERS, table.sql):
+            note += " When a foreign key cascades, the table's triggers run as the new role, so grant it what they use."
+            draft.confirm(note, statement)
+        else:
+            draft.propose(statement, note=note)
     draft.propose(f"grant {role} to mdm_indexer;", part=Part.CONNECT)
 
 
 def admit_application(draft: Draft) -> None:
     """Let the roles that write the platform's tables enqueue jobs and upload imports."""
-    tables = [table for name, table in draft.catalog.tables.items() if name in draft.contract.tables]
-    writers = sorted({role for table in tables for role in table.writers} - {draft.owner, "mdm_owner"})
-    names = listed(writers) or "<your application's login>"
+    names = listed(draft.writers) or "<your application's login>"
     statements = [f"grant mdm_producer to {names};", f"grant execute on function {UPLOAD_FUNCTIONS} to {names};"]
     statements += [
         f"grant select, insert, update on mdm.{name} to {names};"
@@ -100,7 +104,7 @@ def admit_application(draft: Draft) -> None:
         if name not in draft.catalog.tables
     ]
     statements.append("perform mdm.admit_schema_owner();")  # which depends on who the application is
-    if writers:
+    if draft.writers:
         note = f"Your application is {names}. It may enqueue jobs, and upload imports."
         draft.propose(*statements, note=note, part=Part.CONNECT)
     else:

@@ -2,66 +2,59 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable
 from typing import Final
 
 from jobrunner.db.plan.catalog import Routine, Table
 from jobrunner.db.plan.draft import Draft, Rename, listed
+from jobrunner.db.plan.values import ACTING_PRINCIPAL
 
-PRIVILEGES: Final = frozendict({"insert": r"insert\s+into", "update": "update", "delete": r"delete\s+from"})
 # What precedes the name of a table or type, and never that of a column or variable.
 BEFORE_A_TABLE_OR_TYPE: Final = r"\bmdm\.|::|\b(?:insert\s+into|update|join|(?<!distinct )from)\s+"
-SETTING: Final = re.compile(r"current_setting\s*\(\s*'(\w+\.[\w.]+)'(?:::text)?\s*([,)])", re.IGNORECASE)
-SCHEMAS: Final = """
-    select quote_ident(n.nspname)
-    from pg_namespace n
-    join (
-      select relnamespace, relname from pg_class
-      union select pronamespace, proname from pg_proc
-      union select typnamespace, typname from pg_type) o (schema, name) on o.schema = n.oid
-    where o.name = any (%s) and n.nspname !~ '^pg_|^information_schema$'
-    group by n.nspname
-    order by n.nspname <> 'mdm', n.nspname"""
-SEQUENCES: Final = """
-    select distinct d.refobjid::regclass::text
-    from pg_attrdef a
-    join pg_depend d on d.classid = a.tableoid and d.objid = a.oid and d.refclassid = 'pg_class'::regclass
-    join pg_class s on s.oid = d.refobjid and s.relkind = 'S'
-    where a.adrelid = %s::regclass
-    order by 1"""
+# In the order in which PostgreSQL prefers them. In a job, $user would be another role.
+STORED_PATH: Final = """
+    select replace(substr(c, length('search_path=') + 1), '"$user"', r::text)
+    from pg_db_role_setting s, unnest(s.setconfig) c, unnest(%s::regrole[]) r
+    where c ^@ 'search_path=' and s.setrole in (0, r)
+      and s.setdatabase in (0, (select oid from pg_database where datname = current_database()))
+    order by s.setrole = 0, s.setdatabase = 0, r::text"""
 CLOSED_ROUTINES: Final = """
-    select p.oid::regprocedure::text
+    select distinct p.oid::regprocedure::text
     from pg_proc p
-    where not has_function_privilege('public', p.oid, 'execute')
-      and p.prorettype <> 'trigger'::regtype
-      and (p.oid::regprocedure::text = any (%s) or p.oid in (
-        select d.refobjid
-        from pg_depend d
-        left join pg_attrdef a on a.tableoid = d.classid and a.oid = d.objid
-        left join pg_constraint k on k.tableoid = d.classid and k.oid = d.objid
-        where d.refclassid = p.tableoid and coalesce(a.adrelid, k.conrelid) = any (%s::regclass[])))
+    join pg_depend d on d.refclassid = p.tableoid and d.refobjid = p.oid
+    left join pg_attrdef a on a.tableoid = d.classid and a.oid = d.objid
+    left join pg_constraint k on k.tableoid = d.classid and k.oid = d.objid
+    where coalesce(a.adrelid, k.conrelid) = any (%s::regclass[])
+      and not has_function_privilege('public', p.oid, 'execute')
     order by 1"""
+GRANTS: Final = """\
+-- -- Or grant mdm_owner what they use, in any schema. A table that forces row-level security needs this way:
+-- grant usage on schema <schema> to mdm_owner;
+-- grant select, insert, update on <table> to mdm_owner;
+-- grant usage on sequence <sequence> to mdm_owner;
+-- grant execute on function <function> to mdm_owner;
+-- create policy mdm_jobs on <table> to mdm_owner using (true);"""
+SETTINGS: Final = """\
+-- -- Jobs have none of your settings, so read them with current_setting(name, true). To give an import its author:
+-- create function mdm.set_author() returns trigger language plpgsql as $$
+--   begin perform set_config('<setting>', {}::text, true); return null; end $$;
+-- create trigger _set_author before insert or update on mdm.ddm_entity when (current_user = 'mdm_owner'
+--   and current_setting('mdm.import_id', true) <> '') execute function mdm.set_author();"""
 
 
 def follow_renames(draft: Draft) -> None:
-    """Redefine the functions whose text has an old name. PostgreSQL itself updates views, indexes and policies.
-
-    Nothing checks a function's text until it runs, so each old name that is left in it is an open decision.
-    """
+    """Ask about each function whose text has an old name. PostgreSQL itself updates views, indexes and policies."""
     renames = sorted(draft.renames, key=lambda rename: rename.table is not None)
     triggers = draft.catalog.triggers
-    written = "\n".join(statement for step in draft.steps for statement in step.statements)
-    for routine in [each for each in draft.catalog.routines.values() if f"create function {each.sql}" not in written]:
+    for routine in _platform_routines(draft):
         fired_by = {trigger.table for trigger in triggers if trigger.routine == routine.sql}
         source = routine.source
         for rename in renames:
             source = _renamed(source, rename, fired_by)
-        definition = routine.definition.replace(routine.source, source).strip() + ";"
-        if doubts := _old_names(source, renames, fired_by):
-            draft.ask(f"Your function {routine.sql} may still mean {doubts}. Correct it, and redefine it.", definition)
-            draft.rehearse(definition)  # so that the grants for its tables are found under their new names
-        elif source != routine.source:
-            draft.propose(definition, note=f"Your function {routine.sql} is redefined for the new names.")
+        doubts = _old_names(source, renames, fired_by | set(re.findall(r"\w+", routine.sql)))
+        if doubts or source != routine.source:
+            note = f"Your function {routine.sql} is redefined for the new names. Check each change, also in constants."
+            definition = routine.definition.replace(routine.source, source).strip() + ";"
+            draft.confirm(f"{note} It may still mean {doubts}." if doubts else note, definition)
     for trigger in triggers:
         arguments = trigger.definition.partition(" EXECUTE ")[2].partition("(")[2]
         if doubts := _old_names(arguments.replace("'", " "), renames, {trigger.table}):
@@ -70,39 +63,41 @@ def follow_renames(draft: Draft) -> None:
 
 
 def let_jobs_fire_triggers(draft: Draft) -> None:
-    """Give mdm_owner what the triggers, defaults and constraints use on the tables that jobs write."""
-    catalog = draft.catalog
-    written = [name for name in catalog.tables if draft.contract.is_written(name) or name == draft.outbox]
-    fired: dict[str, Routine] = {}
-    used: dict[str, set[str]] = {}
-    for name in written:  # grows with the tables that triggers write
-        routines = [catalog.routines.get(trigger.routine) for trigger in catalog.triggers if trigger.table == name]
-        for routine in _with_callees(draft, filter(None, routines)):
-            fired[routine.sql] = routine
-            for table in catalog.tables.values():
-                if not routine.is_definer and (privileges := _privileges(routine.source, table)):
-                    used.setdefault(table.name, set()).update(privileges)
-                    if privileges != {"select"} and table.name not in written:
-                        written.append(table.name)
-
-    statements = [
-        f"alter routine {routine.sql} set search_path = {path};"
-        for routine in fired.values()
-        if not routine.has_search_path and (path := _search_path_for(draft, routine.source))
-    ]
-    closed = draft.rows(CLOSED_ROUTINES, list(fired), [catalog.tables[name].sql for name in written])
-    statements += [f"grant execute on routine {name} to mdm_owner;" for (name,) in closed]
-    for name, privileges in used.items():
-        if privileges == {"select"} and name in draft.contract.tables:
-            continue
-        statements += open_to_jobs(draft, catalog.tables[name], listed(sorted(privileges)))
-        if "insert" in privileges:
-            sequences = draft.rows(SEQUENCES, catalog.tables[name].sql)
-            statements += [f"grant usage on sequence {sequence} to mdm_owner;" for (sequence,) in sequences]
-    if statements:
-        draft.propose(*statements, note="Jobs fire your triggers as mdm_owner, so that role gets what they use.")
-    for routine in fired.values():
-        _ask_about_settings(draft, routine)
+    """Ask how the triggers of the tables that jobs write get their rights, and their search path."""
+    written = {
+        name: table.sql
+        for name, table in draft.catalog.tables.items()
+        if draft.contract.is_written(name) or name == draft.outbox or draft.has_step(f" on {table.sql} to mdm_owner;")
+    }
+    for (name,) in draft.rows(CLOSED_ROUTINES, list(written.values())):  # those of defaults and constraints
+        draft.propose(f"grant execute on routine {name} to mdm_owner;")
+    fired = {trigger.routine for trigger in draft.catalog.triggers if trigger.table in written}
+    routines = [routine for routine in _platform_routines(draft) if routine.sql in fired]
+    if not routines:
+        return
+    [(path,), *_] = [*draft.rows(STORED_PATH, draft.writers or [draft.owner]), ("mdm, public",)]
+    unpinned = [routine.sql for routine in routines if not routine.has_search_path]
+    invokers = [routine.sql for routine in routines if not routine.is_definer]
+    note = f"Jobs fire your trigger functions {listed(routine.sql for routine in routines)} as mdm_owner."
+    examples = []
+    if invokers:
+        note += " Choose how they get their rights."
+        examples = [
+            "-- -- Either let them run as their owner. Also in your own writes, they then pass your policies, and",
+            "-- -- current_user is that owner:",
+            "-- do $$ begin",
+            *(f"--   alter function {name} security definer;" for name in invokers),
+            f"--   revoke all on function {listed(invokers)} from public; end $$;",
+            GRANTS,
+        ]
+    if unpinned:
+        note += f" For all callers, they get the search_path {path}. Correct it if your application has another."
+    draft.confirm(
+        note,
+        *examples,
+        SETTINGS.format(ACTING_PRINCIPAL if ACTING_PRINCIPAL in draft.catalog.routines else "<author>"),
+        *(f"alter function {name} set search_path = {path}, pg_temp;" for name in unpinned),
+    )
 
 
 def open_to_jobs(draft: Draft, table: Table, privileges: str) -> list[str]:
@@ -114,46 +109,8 @@ def open_to_jobs(draft: Draft, table: Table, privileges: str) -> list[str]:
     return statements
 
 
-def _search_path_for(draft: Draft, source: str) -> str | None:
-    """Return the path on which the unqualified names of a function's text are found, if it has any."""
-    words = re.findall(r"(?<![\w.'])[a-z_]\w*", source.lower())
-    schemas = [name for (name,) in draft.rows(SCHEMAS, words)]
-    return listed([*schemas, "pg_temp"]) if schemas else None
-
-
-def _ask_about_settings(draft: Draft, routine: Routine) -> None:
-    """A job's session has none of the application's settings."""
-    calls = SETTING.findall(routine.definition)
-    names = sorted({name for name, _ in calls if not name.startswith("mdm.")})
-    if not names:
-        return
-    note = f"Your triggers use {routine.sql}, which reads {listed(names)}. Jobs do not set that."
-    if any(end == ")" for _, end in calls):
-        optional = SETTING.sub(lambda call: call[0].replace(")", ", true)"), routine.definition).strip()
-        draft.ask(f"{note} Let it fall back to a value of your choice, or they will fail.", f"{optional};")
-    else:
-        draft.propose(note=f"{note} They fail if a mandatory value is then NULL.")
-
-
-def _with_callees(draft: Draft, routines: Iterable[Routine]) -> list[Routine]:
-    found = list(routines)
-    for caller in found:
-        found += [
-            routine
-            for routine in draft.catalog.routines.values()
-            if routine not in found and re.search(rf"\b{re.escape(routine.name)}\s*\(", caller.source, re.IGNORECASE)
-        ]
-    return found
-
-
-def _privileges(source: str, table: Table) -> set[str]:
-    if not _mentions(source, table.name):
-        return set()
-    name = rf"\s+(?:mdm\.)?{re.escape(table.name)}\b"
-    found = {privilege for privilege, verb in PRIVILEGES.items() if re.search(verb + name, source, re.IGNORECASE)}
-    if "insert" in found and re.search(r"\bdo\s+update\b", source, re.IGNORECASE):
-        found.add("update")
-    return found | {"select"}
+def _platform_routines(draft: Draft) -> list[Routine]:
+    return [each for each in draft.catalog.routines.values() if not draft.has_step(f"create function {each.sql}")]
 
 
 def _renamed(source: str, rename: Rename, fired_by: set[str]) -> str:

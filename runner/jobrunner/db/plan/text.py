@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from jobrunner.db.plan.draft import Part, Step, dollar_quoted
-from jobrunner.db.plan.roles import PAGE
+from jobrunner.db.plan.roles import LOCK_TABLES, PAGE
 
 WIDTH: Final = 120
 HEAD: Final = f"""\
@@ -31,11 +31,11 @@ do $$ begin
   end if;
 end $$;
 reset mdm.plan_is_confirmed;
-set local lock_timeout = '10s';
+set local lock_timeout = '30s';
 """
 
 
-def render(steps: Sequence[Step], owner: str, installation: str) -> str:
+def render(steps: Sequence[Step], owner: str, locking: str, installation: str) -> str:
     """Return the file: the list for the reader, the platform's part, and our installation."""
     groups = {
         "Renames": [step for step in steps if step.is_rename],
@@ -61,6 +61,7 @@ def render(steps: Sequence[Step], owner: str, installation: str) -> str:
             CONFIRMATION,
             part(Part.LABELS),
             SECOND_TRANSACTION,
+            f"{locking}{LOCK_TABLES}\n",
             part(Part.ROLES),
             f"set local role {owner};\n",
             part(Part.TABLES),
