@@ -21,7 +21,7 @@ ADDRESS: Final = re.compile(r"\S*@\S*|https?://\S*")
 # Providers report the sender's problems with any status code, including those of an unknown or full mailbox.
 SENDER_WORDS: Final = re.compile(
     r"sender|sendas|\bfrom\W* (address|header|domain|field)|your (account|mailbox|domain|plan|quota)|suspend"
-    r"|outgoing|outbound|submission|sending|to send|daily|hourly|per (minute|hour|day)"
+    r"|outgoing|outbound|submission|sending|to send|daily|hourly|per (minute|hour|day)|\b(helo|ehlo)\b"
 )
 # Enhanced status codes (RFC 3463): an unknown address, or a message that is too large or malformed.
 MAIL_STATUS: Final = re.compile(r"[45]\.(1\.([12346]|10)|2\.3|3\.4|6\.\d+)\b|5\.4\.1\b")
