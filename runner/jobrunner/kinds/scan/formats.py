@@ -12,12 +12,18 @@ from jobrunner.kinds.scan.packed import PIECE_BYTES, read_range
 from jobrunner.kinds.scan.scanner import ScanRefused
 
 HEAD_BYTES: Final = BLOCKSIZE
+XZ_NUMBER: Final = rb"[\x80-\xff]{0,8}[\0-\x7f]"
 # clamd has no reader for these. Each pattern matches the first bytes.
 UNOPENED: Final = frozendict(
     {
         "Zstandard": rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18",  # or a frame to skip, as pzstd writes it
         "LZ4": rb"\x04\x22\x4d\x18|\x02\x21\x4c\x18",
-        "LZMA": rb"\x5d\0\0..\xff{8}",
+        # An unknown size, or else a usual dictionary and a size below 4 GiB.
+        "LZMA": rb"\x5d\0\0(?:..\xff{8}|(?:[\1\2\4\x08\x10\x20\x40\x80]\0|\0[\1\2\4])(?!\0{4}).{4}\0{5})",
+        # The first block's flags, up to two sizes, and its first filter.
+        "xz with a filter for ARM64 or RISC-V": (
+            rb"\xfd7zXZ\0.{7}(?:[\1-\3]|(?:[\x41-\x43\x81-\x83]|[\xc1-\xc3]%b)%b)[\x0a\x0b]" % (XZ_NUMBER, XZ_NUMBER)
+        ),
         "lzip": rb"LZIP\x01",
         ".Z": rb"\x1f\x9d[\x89-\x90]",
         ".deb": rb"!<arch>\ndebian-binary",

@@ -103,6 +103,7 @@ UNOPENED = {
     "Zstandard": zstd.compress(HARMLESS),
     "LZ4": bytes.fromhex("04224d18 6440a7"),
     "LZMA": lzma.compress(HARMLESS, lzma.FORMAT_ALONE, preset=0),
+    "xz with a filter for ARM64 or RISC-V": bytes.fromhex("fd377a585a00 0004 e6d6b446 02 01 0a00 21010c00 a61d1295"),
     "lzip": b"LZIP\1\x0c",
     ".Z": b"\x1f\x9d\x90",
     ".deb": b"!<arch>\ndebian-binary   ",
@@ -165,12 +166,24 @@ def test_format_that_clamd_lacks_is_refused_by_name(clamd, wrapper):
         assert name in str(refusal.value)
 
 
+def test_lzma_file_that_states_its_size_is_refused(clamd):
+    packed = UNOPENED["LZMA"]
+    with pytest.raises(ScanRefused, match="LZMA"):
+        scan(clamd, packed[:5] + struct.pack("<Q", len(HARMLESS)) + packed[13:])
+    assert scan(clamd, struct.pack("<4L", 93, 0, 7, 0) + HARMLESS) is None
+
+
+def test_xz_file_with_a_filter_that_clamd_has_is_scanned(clamd):
+    filters = [{"id": lzma.FILTER_X86}, {"id": lzma.FILTER_LZMA2, "preset": 0}]
+    assert scan(clamd, lzma.compress(INFECTED, filters=filters)) == "Test.Marker"
+
+
 @pytest.mark.parametrize("wrapper", ["alone", "tar.gz", "ZIP"])
 @pytest.mark.parametrize("suffix", OFFICE)
 def test_office_file_is_refused_only_with_a_password(clamd, suffix, wrapper):
     locked, plain = map(WRAPPERS[wrapper], OFFICE[suffix])
     assert scan(clamd, plain) is None
-    with pytest.raises(ScanRefused, match="save the Office file without a password"):
+    with pytest.raises(ScanRefused, match="save the Office file without a password or workbook protection"):
         scan(clamd, locked)
 
 
