@@ -2,7 +2,7 @@
 
 -- Returns the invalid indexes of attributes and types that nobody is building, with the kind of their jobs.
 -- The index of a running build is invalid too. Other logins' builds hide their index in the progress view, so this
--- takes it to be the table's newest.
+-- takes it to be the table's newest. REINDEX CONCURRENTLY works with several copies, whose names may be truncated.
 create or replace function mdm._leftover_indexes()
 returns table (job_kind text, index_name text)
 language sql
@@ -12,10 +12,10 @@ as $$
   join pg_catalog.pg_class c on c.oid = i.indexrelid
   where i.indrelid = 'mdm.ddm_entity'::regclass
     and not i.indisvalid
-    and c.relname ~ '^ix_entity_(attribute_.*_[0-9a-f]{12}$|attributes_gin_)'
-    and c.relname !~ '_cc(new|old)[0-9]*$'  -- the copies that REINDEX CONCURRENTLY works with
+    and c.relname ~ '^ix_entity_(attribute_.*_([0-9a-f]{12}|[0-9a-f]{6,12}_cc(new|old)[0-9]*)$|attributes_gin_)'
     and case
-      when exists (select from pg_catalog.pg_index n where n.indrelid = i.indrelid and n.indexrelid > i.indexrelid)
+      when c.relname !~ '_cc(new|old)[0-9]*$'
+        and exists (select from pg_catalog.pg_index n where n.indrelid = i.indrelid and n.indexrelid > i.indexrelid)
         then true
       else not exists (
         select

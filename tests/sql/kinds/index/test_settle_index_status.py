@@ -1,16 +1,18 @@
 """mdm.settle_index_status: a build whose job died without a word is failed in the end."""
 
 from collections.abc import Callable
+from functools import partial
 from uuid import UUID
 
+import psycopg
 import pytest
 
 from factories.entities import make_type
 from factories.jobs import Connection, age, call, claim_one, finish, make_due, make_tenant, recover, rows, status, value
+from sessions import background, result, wait_until_blocked
 
 Connect = Callable[..., Connection]
 KINDS = ("index_sync", "gin_backfill")
-REINDEX_COPIES = ("ix_entity_attributes_gin_part_ccnew", "ix_entity_attributes_gin_part_ccold1")
 
 
 @pytest.fixture
@@ -106,7 +108,7 @@ def test_row_that_a_steward_holds_is_skipped(conn: Connection, connect: Connect,
 def test_leftover_gets_one_job_and_other_invalid_indexes_get_none(conn):
     name = value(conn, "select mdm._attribute_index_name(gen_random_uuid(), 'deleted')")
     with conn.transaction(force_rollback=True):
-        for index in (name, "ix_entity_attribute_by_hand", *REINDEX_COPIES):
+        for index in (name, "ix_entity_attribute_by_hand", "ix_entity_attribute_by_hand_ccnew"):
             conn.execute(f"create index {index} on mdm.ddm_entity (entity_key)")
             conn.execute("update pg_index set indisvalid = false where indexrelid = %s::regclass", [f"mdm.{index}"])
         for _ in range(2):
@@ -115,3 +117,28 @@ def test_leftover_gets_one_job_and_other_invalid_indexes_get_none(conn):
         claimed = claim_one(conn, "index_sync")
         [step] = call(conn, "sync_index", job_id=claimed["id"], lease_no=claimed["lease_no"])
         assert step["statement"] == f"drop index concurrently if exists mdm.{name}"
+
+
+def test_copies_of_a_reindex_are_dropped_only_once_it_is_interrupted(fresh_dsn):
+    connect = partial(psycopg.connect, fresh_dsn, autocommit=True)
+    with connect() as conn, connect() as writer, connect() as script:
+        longest = value(conn, "select mdm._attribute_index_name(gen_random_uuid(), repeat('a', 40))")
+        for index in (longest, "ix_entity_attributes_gin_part"):
+            conn.execute(f"create index {index} on mdm.ddm_entity (entity_key)")
+        with writer.transaction():
+            writer.execute("lock mdm.ddm_entity in row exclusive mode")
+            reindex = background(script.execute, "reindex table concurrently mdm.ddm_entity")
+            wait_until_blocked(conn, script, reindex)
+            conn.execute("select mdm.settle_index_status()")
+            assert rows(conn, "select id from mdm.aa_job") == []
+            script.cancel_safe()
+            with pytest.raises(psycopg.errors.QueryCanceled):
+                result(reindex)
+        conn.execute("select mdm.settle_index_status()")
+        for kind in KINDS:
+            claimed = claim_one(conn, kind)
+            [step] = call(conn, "sync_index", job_id=claimed["id"], lease_no=claimed["lease_no"])
+            conn.execute(step["statement"])
+            finish(conn, claimed)
+        ours = "select array_agg(relname::text) from pg_class where relname ~ '^ix_entity_attribute(_a+_|s_gin_part)'"
+        assert set(value(conn, ours)) == {longest, "ix_entity_attributes_gin_part"}
