@@ -49,6 +49,15 @@ begin
 
   perform mdm._end_pending_results(p_job_ids,
     array_fill('the job was deleted before its handler returned'::text, array[coalesce(cardinality(p_job_ids), 0)]));
+  perform mdm._note_secret_keys(array_agg(j.id), array_agg(d.id))
+  from mdm.aa_job j
+  cross join lateral (
+    select i.child_id from mdm.aa_job_wait_item i where i.job_id = j.id
+    union all
+    select c.job_id from mdm.aa_job_continuation c where c.first_id = j.id) d (id)
+  where j.id = any (p_job_ids)
+    and (j.job_kind = any (array(select k.job_kind from mdm.aa_job_kind k where k.redact <> '{}'))) is true
+  having count(*) > 0;
   perform mdm._erase_waits(p_job_ids);
   perform mdm._save_handover_outcomes(p_job_ids);
   delete from mdm.aa_job_step s where s.job_id = any (p_job_ids);

@@ -189,6 +189,7 @@ declare
   v_wait mdm.aa_job_wait := mdm._unused_wait(p_job_id);
   v_child mdm.aa_job;
   v_replayed bigint[] := array[]::bigint[];
+  v_dropped record;
 begin
   if v_wait.job_id is null then
     return;
@@ -219,13 +220,17 @@ begin
   end loop;
   perform mdm._run_cleanup_hooks(v_replayed);
 
-  delete from mdm.aa_job_wait_item d
-  where d.job_id = p_job_id
-    and d.wait_no = v_wait.wait_no
-    and d.place = any (array(
-      select i.place
-      from mdm._item_states(p_job_id, v_wait.wait_no) i
-      where i.status not in ('pending', 'running', 'done', 'no_result')
-        or (i.status = 'pending' and mdm._needs_repair(i.child_id))));
+  with dropped as (
+    delete from mdm.aa_job_wait_item d
+    where d.job_id = p_job_id
+      and d.wait_no = v_wait.wait_no
+      and d.place = any (array(
+        select i.place
+        from mdm._item_states(p_job_id, v_wait.wait_no) i
+        where i.status not in ('pending', 'running', 'done', 'no_result')
+          or (i.status = 'pending' and mdm._needs_repair(i.child_id))))
+    returning d.job_id, d.child_id)
+  select array_agg(d.job_id) as job_ids, array_agg(d.child_id) as child_ids into v_dropped from dropped d;
+  perform mdm._note_secret_keys(v_dropped.job_ids, v_dropped.child_ids);
 end
 $$;

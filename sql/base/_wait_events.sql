@@ -279,6 +279,17 @@ begin
         where l.child_id = v_old.id
         for no key update skip locked)))) is true;
     if found then
+      -- The old job has lost its link to the parents whose secrets may be in its keys. See _note_secret_keys.
+      insert into mdm.aa_job_step (job_id, name, value)
+      select v_old.id, 'jobrunner.secret key ' || gen_random_uuid()::text, n.name
+      from jsonb_array_elements('["idempotency_key", "lock_key"]') n (name)
+      where (select true from mdm.aa_job j where j.id = v_old.id) and (
+        select true
+        from mdm.aa_job_wait_item i
+        where i.child_id = v_old.successor_id
+          and (select j.job_kind from mdm.aa_job j where j.id = i.job_id)
+            = any (array(select k.job_kind from mdm.aa_job_kind k where k.redact <> '{}'))
+        limit 1);
       perform mdm._note_ends(array[v_old.successor_id]);
       perform mdm._watch_shared(array[v_old.successor_id]);
       v_count := v_count + 1;

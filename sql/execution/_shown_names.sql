@@ -101,6 +101,49 @@ as $$
   select (mdm._shown_names(p_job_id, array[p_name], array[p_label], p_in_list))[1];
 $$;
 
+-- Returns the keys of a job that _note_secret_keys has noted, with the names of their columns. Inlined.
+create or replace function mdm._secret_keys(p_job_id bigint)
+returns table (name jsonb, key text)
+language sql
+stable
+parallel safe
+as $$
+  select s.value, (
+    select case s.value when '"lock_key"' then j.lock_key when '"idempotency_key"' then j.idempotency_key end
+    from mdm.aa_job j
+    where j.id = p_job_id)
+  from mdm.aa_job_step s
+  where s.job_id = p_job_id and s.name > 'jobrunner.secret k' and s.name < 'jobrunner.secret l';
+$$;
+
+-- Notes which keys of these jobs have a secret of the job at the same place in p_source_ids, so that they stay hidden.
+-- Call it before a source is deleted, or loses its link to the job. It never waits, which could deadlock: each note
+-- has a name of its own, and the jobs are not locked. A note may outlast a job that is deleted at the same time, and
+-- therefore holds no key.
+create or replace function mdm._note_secret_keys(p_source_ids bigint[], p_job_ids bigint[])
+returns void
+language plpgsql
+set enable_seqscan = off
+set plan_cache_mode = force_generic_plan
+set jit = off
+as $$
+begin
+  insert into mdm.aa_job_step (job_id, name, value)
+  select m.job_id, 'jobrunner.secret key ' || gen_random_uuid()::text, to_jsonb(m.name)
+  from (
+    select unnest(array_agg(g.job_id)) as job_id, unnest(array_agg(k.name)) as name, unnest(array_agg(k.key)) as key,
+      unnest(mdm._shown_names(g.source_id, array_agg(k.key), null, true)) as shown
+    from unnest(p_source_ids, p_job_ids) g (source_id, job_id)
+    cross join lateral (select a.idempotency_key, a.lock_key from mdm.aa_job a where a.id = g.job_id offset 0) j
+    cross join lateral (values ('idempotency_key', j.idempotency_key), ('lock_key', j.lock_key)) k (name, key)
+    where k.key is not null
+    group by g.source_id) m
+  where m.shown <> m.key
+    and (select true from mdm._secret_keys(m.job_id) n where n.name = to_jsonb(m.name) limit 1) is null
+  group by m.job_id, m.name;
+end
+$$;
+
 -- Returns the jobs whose secrets may be in a key of this job: itself, a workflow that waits for it, and the first job
 -- of its own workflow. Most keys have none, and this test is much cheaper than masking, because the planner inlines it.
 -- It must miss no spelling that _secret_values has, so it also returns a job in any doubt, or with large inputs.
@@ -118,7 +161,11 @@ as $$
     union all
     select c.first_id from mdm.aa_job_continuation c where c.job_id = p_job_id) s (id)
   cross join lateral (
-    select a.id, a.payload, a.context, (select k.redact from mdm.aa_job_kind k where k.job_kind = a.job_kind)
+    select a.id, a.payload, a.context, (
+      select case when k.shown_in_keys is null then k.redact
+        else array(select r.key from unnest(k.redact) r (key) where r.key <> all (k.shown_in_keys)) end as redact
+      from mdm.aa_job_kind k
+      where k.job_kind = a.job_kind)
     from mdm.aa_job a
     where a.id = s.id
     offset 0) j
@@ -143,7 +190,9 @@ as $$
       cross join lateral left(v.value #>> '{}', 255) b (text)
       -- A number may have lost its last zeros, and an address may be in another case.
       where strpos(p_key, rtrim(mdm._value_start(b.text), '0')) > 0
-        or (strpos(p_key, '@') > 0 and strpos(b.text, '@') > 0 and length(b.text) < 255)) end) end;
+        or (strpos(p_key, '@') > 0 and strpos(b.text, '@') > 0 and length(b.text) < 255)) end) end
+  union all
+  select p_job_id from mdm._secret_keys(p_job_id) n where strpos(p_key, n.key) > 0;
 $$;
 
 -- Returns an idempotency key or lock key of a job without the secrets of the jobs that may have built it.
@@ -162,6 +211,8 @@ declare
 begin
   if p_key is null then
     return null;
+  elsif exists (select from mdm._secret_keys(p_job_id) n where n.key = p_key) then
+    return '[redacted]';
   end if;
   foreach v_source_id in array array(select s.id from mdm._key_sources(p_job_id, p_key) s) loop
     v_key := mdm._shown_name(v_source_id, v_key, null, p_in_list);

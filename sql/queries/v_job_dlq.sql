@@ -6,7 +6,9 @@ select j.id, j.job_kind, j.tenant_id, j.attempts, j.max_attempts, j.completed_at
   -- Without a kind that redacts, only a workflow can have put a secret into the key.
   case when j.idempotency_key is not null and (k.redact <> '{}'
       or (select true from mdm.aa_job_wait_item i where i.child_id = j.id limit 1)
-      or (select true from mdm.aa_job_continuation c where c.job_id = j.id))
+      or (select true from mdm.aa_job_continuation c where c.job_id = j.id)
+      or (select true from mdm.aa_job_step s  -- as in _secret_keys, which the view's readers may not call
+        where s.job_id = j.id and s.name > 'jobrunner.secret k' and s.name < 'jobrunner.secret l' limit 1))
     then mdm.show_key(j.id, j.idempotency_key) else j.idempotency_key end as idempotency_key,
   mdm._redact(j.context, coalesce(k.redact, '{}'), 0) as context,
   j.claimed_by, j.recoveries, j.created_at,

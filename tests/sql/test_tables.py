@@ -30,7 +30,8 @@ COLUMNS = {
         bulk_size integer, expires_after interval, on_death text, react_to_cancel boolean not null,
         shared_limit text, burst integer, burst_per_tenant integer, has_cool_downs boolean not null,
         max_running_per_lock_key integer not null, key_limit_lowered_at timestamp with time zone,
-        max_rate_per_lock_key text, burst_per_lock_key integer, idempotent boolean not null, work_function text""",
+        max_rate_per_lock_key text, burst_per_lock_key integer, idempotent boolean not null, work_function text,
+        shown_in_keys text[]""",
     "aa_job_runner": """
         runner_id text not null, kinds text[] not null, tenant_ids uuid[], hungry boolean not null,
         seen_at timestamp with time zone not null, expires_at timestamp with time zone not null, free integer,

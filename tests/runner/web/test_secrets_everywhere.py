@@ -6,12 +6,13 @@ A new function, view, page or command fails this test until it is read here, or 
 from urllib.parse import urlsplit
 
 import pytest
+from psycopg.types.json import Jsonb
 
 import scraped
 from browser import ADMIN, Browser
 from devkit.demo.hooks import answer, hooks
 from devkit.demo.ports import free_port
-from factories.jobs import call, enqueue, make_kind, make_tenant, rows, value
+from factories.jobs import call, claim_one, enqueue, fail, make_kind, make_tenant, rows, value
 from factories.outbox import make_endpoint, make_event
 from runnerkit import TERM, eventually, jobrunner, run
 from surfaces import command_texts, page_texts, sql_texts
@@ -23,7 +24,7 @@ URL_PARTS = ("wx5hq8zk2vj7", "pm4yt9gr6nb3", "kd7sf2xc8qw5", "hv3jz6mk9yp4")
 FRAGMENTS = {whole[start : start + 8] for whole in (SECRET, *URL_PARTS) for start in range(len(whole) - 7)}
 KINDS = [
     "call_out", "validate", "query", "run_program", "repeat_step", "overlong_signal", "overlong_step", "answer",
-    "snooze", "throttle", "block", "flow", "reject_signal", "time_out", "linger", "go_on",
+    "snooze", "throttle", "block", "flow", "reject_signal", "time_out", "linger", "go_on", "welcome",
 ]  # fmt: skip
 
 REASONS = {
@@ -81,7 +82,8 @@ def play(dsn, conn, records):
             payload = {"token": SECRET} | ({"url": f"http://127.0.0.1:{port}"} if kind == "call_out" else {})
             keys = {"idempotency_key": f"{number} {SECRET}", "lock_key": f"{kind} {SECRET}"}
             enqueue(conn, kind, payload, tenant_id=tenant, **keys)
-        call(conn, "send_signal", key=f"first {SECRET}", tenant_id=tenant)
+        for signal in ("first", "consent"):
+            call(conn, "send_signal", key=f"{signal} {SECRET}", tenant_id=tenant)
         kinds = ",".join([*KINDS, "child", "mourn", "outbox_dispatch"])
         options = ["--kinds", kinds, "--log-level", "debug", "--metrics-port", str(port)]
         with jobrunner(dsn, "--handlers", "handlers.indiscreet", *options, **environ) as runner:
@@ -90,6 +92,31 @@ def play(dsn, conn, records):
             runner.signal(TERM)
             assert runner.end() == 0
             return runner.log, metrics
+
+
+def leave_orphans(conn):
+    """Let retention delete a workflow, which leaves its signal in the audit log, and a dead child."""
+    conn.execute("update mdm.aa_job set completed_at = '2000-01-01' where job_kind = 'welcome' and status = 'done'")
+    call(conn, "purge_jobs")
+    assert value(conn, "select count(*) from mdm.aa_job where job_kind = 'welcome'") == 0
+    assert value(conn, "select status from mdm.aa_job where idempotency_key = %s", f"welcome {SECRET}") == "dlq"
+
+
+def leave_mails(conn, tenant):
+    """Leave a dead mail and a discarded one, with a secret in each field that their kind redacts."""
+    secrets = {
+        "text": SECRET,
+        "html": f"<p>{SECRET}</p>",
+        "unsubscribe_url": f"https://example.org/{SECRET}",
+        "headers": {"X-Token": SECRET},
+        "attachments": [{"filename": f"{SECRET}.txt", "content_type": "text/plain", "content": SECRET}],
+    }
+    assert set(secrets) == set(value(conn, "select redact from mdm.v_job_kind where job_kind = 'email_send'"))
+    mail = Jsonb({"to": ["ada@example.org"], "subject": "Welcome", **secrets})
+    for key in ("dead mail", "discarded mail"):
+        job_id = value(conn, "select mdm.enqueue_email(%s, %s, %s)", tenant, mail, Jsonb({"idempotency_key": key}))
+        fail(conn, claim_one(conn, "email_send"), f"554 refused {SECRET}", retryable=False)
+    call(conn, "discard_job", job_id=job_id)
 
 
 def sql_arguments(jobs, tenant, endpoint):
@@ -140,6 +167,8 @@ def leaks(texts):
 def test_no_surface_shows_a_secret(guarded, conn, dashboard, tmp_path):
     dsn = guarded.dsn()
     log, metrics = play(dsn, conn, tmp_path)
+    leave_orphans(conn)
+    leave_mails(conn, value(conn, "select tenant_id from mdm.aa_webhook_endpoint"))
     # An old backlog brings out the warnings.
     conn.execute("update mdm.aa_job_kind set warn_after = '1 second' where job_kind = any (%s)", [KINDS])
     conn.execute("update mdm.aa_job_cool_down set started_at = started_at - interval '1 day'")
@@ -161,5 +190,6 @@ def test_no_surface_shows_a_secret(guarded, conn, dashboard, tmp_path):
 
     masked = {name for name, text in texts if "[redacted]" in text}
     assert masked >= {"log", "spans", "sentry", "job_workflow", "job_timeline", "v_job_wait", "explain_job", "/dead"}
+    assert any("dead mail" in text for name, text in texts if name == "v_job_dlq")
     assert "calling out" in dict(texts)["sentry"], "log lines stay among the breadcrumbs"
     assert "no webhooks for" in value(conn, "select string_agg(last_error, '') from mdm.aa_webhook_delivery")

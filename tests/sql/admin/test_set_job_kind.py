@@ -43,6 +43,7 @@ def test_new_kind_has_the_default_settings(conn: Connection) -> None:
         "step_function": None,
         "cleanup_function": None,
         "work_function": None,
+        "shown_in_keys": None,
         "max_running": None,
         "max_running_per_tenant": None,
         "tenant_max_running": {},

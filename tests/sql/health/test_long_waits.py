@@ -368,7 +368,7 @@ def test_every_way_to_wait_is_tried(conn):
     harmless = """job_kind description priority max_attempts base_delay max_delay jitter stale_ttl handler_timeout
         retention_done retention_dlq retention_failed audit_level tenant_required redact enabled fair step_function
         cleanup_function limited limits_set_at paused_reason warn_after queue bulk_size expires_after on_death
-        react_to_cancel key_limit_lowered_at idempotent work_function"""
+        react_to_cancel key_limit_lowered_at idempotent work_function shown_in_keys"""
     tried = (
         "paused_until max_running max_running_per_tenant tenant_max_running max_rate max_rate_per_tenant strict_order"
         " max_running_per_lock_key shared_limit has_cool_downs burst burst_per_tenant max_rate_per_lock_key"

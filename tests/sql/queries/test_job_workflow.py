@@ -162,5 +162,5 @@ def test_audit_row_of_a_signal_is_not_taken_for_a_job(conn, monitor):
     assert arrival["event"] == "signal"
     assert "secret" not in str(arrival)
     assert value(monitor, "select count(*) from mdm.v_job_history where event = 'job_enqueued'") == 1
-    assert value(monitor, "select detail from mdm.v_job_audit where object_type = 'signal'") == {"signal": "go"}
+    assert value(monitor, "select detail from mdm.v_job_audit where object_type = 'signal'") == {"signal": "[redacted]"}
     assert {row["violations"] for row in call(monitor, "check_job_invariants")} == {0}

@@ -6,8 +6,21 @@ import secrets
 import pytest
 from psycopg.types.json import Jsonb
 
-from factories.jobs import call, claim_one, cool_down_key, enqueue, fail, make_kind, refused, rows, value
-from factories.waits import CHILD, continue_job, resume, send, start_parent, wait
+from factories.jobs import (
+    call,
+    claim,
+    claim_one,
+    cool_down_key,
+    enqueue,
+    fail,
+    finish,
+    make_due,
+    make_kind,
+    refused,
+    rows,
+    value,
+)
+from factories.waits import CHILD, continue_job, resolve, resume, send, start_parent, wait
 
 ADA, BOB = "o'ada@example.org", "bob@example.org"
 
@@ -46,7 +59,7 @@ def test_operator_sends_a_masked_signal_and_the_worker_gets_its_real_key(conn, c
     _, [outcome] = resume(conn, f"ask {ADA}")
     assert (outcome["signal"], outcome["result"]) == (f"confirmed {ADA}", "yes")
     audited = "select detail ->> 'signal' from mdm.v_job_audit where object_type = 'signal'"
-    assert value(conn, audited) == "confirmed [redacted]"
+    assert value(conn, audited) == "[redacted]"
 
 
 def test_producer_cannot_send_a_signal_without_its_key(conn, connect, parent):
@@ -114,6 +127,119 @@ def test_keys_of_children_are_masked_and_cannot_be_spelled_out(conn, parent):
 def test_key_stays_masked_when_the_workflow_continues_without_the_value(conn, parent):
     successor = continue_job(conn, parent, payload={})
     assert call(conn, "show_job", job_id=successor)[0]["lock_key"] == "user [redacted]"
+
+
+def shown_keys(conn, job_id):
+    """Return the idempotency key and lock key of a job, on which its page and the search agree."""
+    [page] = call(conn, "show_job", job_id=job_id)
+    [listed] = call(conn, "search_jobs", filter=Jsonb({"job_ids": [job_id]}))
+    [keys] = {(row["idempotency_key"], row["lock_key"]) for row in (page, listed)}
+    return keys
+
+
+def test_only_secret_keys_of_children_are_hidden_once_their_parent_is_deleted(conn, connect, parent):
+    keys = [(f"mail {ADA}", "mails"), ("order 7", f"of {BOB}"), ("order 8", None)]
+    wait(conn, parent, *({**CHILD, "idempotency_key": key, "lock_key": lock_key} for key, lock_key in keys))
+    children = [claim_one(conn) for _ in keys]
+    for child in children:
+        fail(conn, child, retryable=False)
+    finish(conn, resume(conn)[0])
+    conn.execute("update mdm.aa_job set completed_at = '2000-01-01' where id = %s", [parent["id"]])
+    call(conn, "purge_jobs")
+    assert value(conn, "select count(*) from mdm.aa_job") == len(children)
+
+    monitor = connect("mdm_monitor")
+    dead = value(monitor, "select array_agg(idempotency_key order by id) from mdm.v_job_dlq")
+    assert dead == ["[redacted]", "order 7", "order 8"]
+    shown = [shown_keys(monitor, child["id"]) for child in children]
+    assert shown == [("[redacted]", "mails"), ("order 7", "[redacted]"), ("order 8", None)]
+    assert found(monitor, text="mail o") == []
+    assert found(monitor, text=f"mail {ADA}") == [children[0]["id"]]
+    call(conn, "replay_job", job_id=children[0]["id"])
+    assert shown_keys(monitor, children[0]["id"]) == ("[redacted]", "mails")
+
+
+def test_parents_that_share_a_child_are_deleted_without_waiting_for_each_other(conn, connect):
+    make_kind(conn, "parent", redact=["email"])
+    parents = [start_parent(conn, payload={"email": ADA}) for _ in range(2)]
+    for parent in parents:
+        wait(conn, parent, {**CHILD, "idempotency_key": f"mail {ADA}"})
+    child = claim_one(conn)
+    fail(conn, child, retryable=False)
+    resolve(conn)
+    for parent in claim(conn, "parent", limit=2):
+        fail(conn, parent, retryable=False)
+    other = connect()
+    other.execute("set lock_timeout = '1s'")
+    with conn.transaction(force_rollback=True):
+        call(conn, "discard_job", job_id=parents[0]["id"])
+        call(other, "discard_job", job_id=parents[1]["id"])
+    call(conn, "discard_job", job_id=parents[0]["id"])
+    assert shown_keys(conn, child["id"]) == ("[redacted]", None)
+    call(conn, "discard_job", job_id=child["id"])
+    assert value(conn, "select count(*) from mdm.aa_job_step") == 0
+
+
+def test_inherited_keys_stay_hidden_once_the_first_job_is_deleted(conn, parent):
+    second = continue_job(conn, parent, payload={})
+    conn.execute("update mdm.aa_job set completed_at = '2000-01-01' where id = %s", [parent["id"]])
+    call(conn, "purge_jobs")
+    assert shown_keys(conn, second) == ("[redacted]", "[redacted]")
+    third = continue_job(conn, claim_one(conn, "parent"), payload={}, lock_key="plain")
+    assert shown_keys(conn, third) == ("[redacted]", "plain")
+
+
+def test_key_of_a_child_stays_hidden_when_the_child_continues(conn, parent):
+    wait(conn, parent, {**CHILD, "idempotency_key": f"mail {ADA}"})
+    child = claim_one(conn)
+    successor = continue_job(conn, child, payload={})
+    assert shown_keys(conn, child["id"]) == ("[redacted]", None)
+    assert shown_keys(conn, successor) == ("mail [redacted]", None)
+
+
+def test_key_of_a_child_stays_hidden_when_a_newer_job_takes_its_place(conn, parent):
+    wait(conn, parent, {**CHILD, "idempotency_key": f"mail {ADA}"})
+    child = claim_one(conn)
+    newer = enqueue(conn, **CHILD, idempotency_key=f"mail {ADA}", on_conflict="update")
+    fail(conn, child)
+    make_due(conn, child["id"])
+    claim(conn, limit=2)
+    resolve(conn)
+    assert value(conn, "select max(child_id) from mdm.aa_job_wait_item") == newer
+    assert shown_keys(conn, child["id"]) == ("[redacted]", None)
+
+
+def test_key_of_a_child_stays_hidden_when_a_replay_gives_it_up(conn, parent):
+    wait(conn, parent, {**CHILD, "idempotency_key": f"mail {ADA}"})
+    child = claim_one(conn)
+    fail(conn, child, retryable=False)
+    fail(conn, resume(conn)[0], retryable=False)
+    enqueue(conn, CHILD["job_kind"], idempotency_key=f"mail {ADA}", on_conflict="ignore_while_unfinished")
+    call(conn, "replay_job", job_id=parent["id"])
+    assert value(conn, "select count(*) from mdm.aa_job_wait_item where child_id = %s", child["id"]) == 0
+    assert shown_keys(conn, child["id"]) == ("[redacted]", None)
+
+
+def test_audit_hides_keys_but_not_arguments_of_the_same_name(conn):
+    make_kind(conn, "parent", audit_level="full")
+    job_id = enqueue(conn, "parent", {"signal": "green"}, idempotency_key="order-7")
+    call(conn, "discard_job", job_id=job_id)
+    details = value(
+        conn, "select jsonb_agg(detail order by occurred_at) from mdm.v_job_audit where object_type = 'job'"
+    )
+    assert [each["idempotency_key"] for each in details] == ["[redacted]", "[redacted]"]
+    assert details[1]["payload"] == {"signal": "green"}
+
+
+def test_search_masks_no_key_that_is_null(conn):
+    enqueue(conn, "reindex", lock_key="order-7")
+    enqueue(conn, "reindex", idempotency_key="order-8")
+    with conn.transaction():
+        conn.execute("set local track_functions = 'pl'")
+        calls = "select pg_stat_get_xact_function_calls('mdm._shown_key'::regproc)"
+        before = value(conn, calls)
+        assert found(conn, text="absent") == []
+        assert value(conn, calls) == before
 
 
 def test_list_hides_the_keys_of_a_large_job_whole(conn, parent):

@@ -12,6 +12,7 @@ import pydantic
 import sentry_sdk
 import sqlalchemy
 from opentelemetry import trace
+from opentelemetry.instrumentation.aiohttp_client import AioHttpClientInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProcessor
 from psycopg.conninfo import conninfo_to_dict
@@ -32,6 +33,7 @@ sentry_sdk.init(dsn="", transport=Recorder())
 provider = TracerProvider()
 provider.add_span_processor(SimpleSpanProcessor(ConsoleSpanExporter(out=(RECORDS / "spans").open("a"))))
 trace.set_tracer_provider(provider)
+AioHttpClientInstrumentor().instrument()
 
 jobs = Jobs()
 engine = sqlalchemy.create_engine("postgresql+psycopg://", connect_args=conninfo_to_dict(os.environ["JOBRUNNER_DSN"]))
@@ -160,3 +162,10 @@ def go_on(ctx: Context, token: str):
         ctx.wait(f"reply of {token}", Signal(f"never {token}"), timeout=0.01)
     ctx.step("carry on", lambda: 1)
     raise ValueError("it has gone on")
+
+
+@jobs.handler(**SECRETIVE)
+def welcome(ctx: Context, token: str):
+    ctx.wait(f"consent of {token}", Signal(f"consent {token}"))
+    with suppress(WaitFailed):
+        ctx.wait("greet", child.options(key=f"welcome {token}", lock_key=f"user {token}").new(fails=True))
