@@ -16,6 +16,7 @@ from limits import limits
 from mails import mail
 from noops import drain
 from orm_jobs import orm, orm_backlog, orm_network
+from overhead import overhead
 from pickups import pickup
 from plain_sql import plain_sql
 from platform_jobs import platform
@@ -59,6 +60,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "sweep": sweep,
     "fan-out": fan_out,
     "platform": platform,
+    "overhead": overhead,
     "chunks": chunks,
     "mail": mail,
     "webhooks": webhooks,
