@@ -2,7 +2,7 @@
 
 import inspect
 import sys
-from annotationlib import Format, call_evaluate_function
+from annotationlib import Format, call_evaluate_function, get_annotations
 from collections import abc
 from dataclasses import fields, is_dataclass
 from functools import lru_cache
@@ -25,6 +25,8 @@ from typing import (
     get_type_hints,
 )
 
+from jobrunner.payload.libraries import is_library, note_handlers_in
+
 QUALIFIERS: Final = (Required, NotRequired, ReadOnly, Final)  # these say nothing about the value
 EXTRA_ITEMS: Final = "__extra_items__"  # among the annotations of a TypedDict, that of its other keys
 CONTAINERS: Final = (
@@ -35,6 +37,13 @@ CONTAINERS: Final = (
     abc.MutableSequence,
     abc.Sequence,
 )
+
+
+def note_application(module_name: str) -> None:
+    """Note a module that defines handlers, so that the types of its package must be resolved."""
+    if note_handlers_in(module_name):
+        _of_fields.cache_clear()
+        aliased_by.cache_clear()
 
 
 def evaluated(annotation: Any, owner: Any) -> Any:
@@ -91,12 +100,17 @@ def _behind(hint: Any) -> list[Any]:
 
 @lru_cache(maxsize=1024)
 def aliased_by(alias: Any) -> Any:
-    """Return what a `type` statement stands for. Raises NameError."""
+    """Return what a `type` statement stands for. Raises NameError, unless the alias belongs to a library."""
     try:
         value = alias.__value__
     except NameError:
         value = call_evaluate_function(alias.evaluate_value, Format.FORWARDREF)
-    return evaluated(value, alias)  # it may have names in quotes
+    try:
+        return evaluated(value, alias)  # it may have names in quotes
+    except NameError:
+        if is_library(alias.__module__):
+            return Any
+        raise
 
 
 def class_hints(hint: Any) -> dict[str, Any]:
@@ -127,9 +141,17 @@ def _with_base_arguments(cls: Any) -> dict[str, Any]:
         if isinstance(origin, type):
             inherited = _declared(origin)
             for name, each in _with_arguments(_with_base_arguments(origin), base).items():
-                if name not in declared or declared[name] == inherited.get(name):
+                if name not in declared or declared[name] == inherited.get(name) or _is_copied(name, origin, cls):
                     hints[name] = each
     return hints
+
+
+def _is_copied(name: str, base: type, cls: type) -> bool:
+    """Return whether a TypedDict has a key from its base. Only the base's module knows the names in its annotation."""
+    if not hasattr(base, "__required_keys__"):
+        return False
+    theirs, ours = (get_annotations(each, format=Format.FORWARDREF).get(name) for each in (base, cls))
+    return ours is not None and ours == theirs
 
 
 def _declared(cls: type) -> dict[str, Any]:
@@ -147,7 +169,8 @@ def _evaluated_or_error(annotation: Any, cls: type) -> Any:
     try:
         return evaluated(annotation, cls)
     except NameError as error:
-        return error
+        # The annotation may also hide that the key is optional.
+        return NotRequired[Any] if hasattr(cls, "__required_keys__") and is_library(cls.__module__) else error
 
 
 def substituted(hint: Any, generic: Any) -> Any:
