@@ -1,6 +1,7 @@
 """An application's process pool ends with the runner, and its exit hooks run."""
 
 from pathlib import Path
+from subprocess import TimeoutExpired
 
 import pytest
 
@@ -52,7 +53,7 @@ def is_running(pid):
     [
         ("none", (), 0, ["late hook 7", "early hook"]),
         ("none", ("--processes", "1"), 0, ["late hook 7", "early hook"]),
-        ("left", (), 0, ["early hook"]),
+        ("left", ("--grace", "0"), 0, ["early hook"]),
         ("awaited", ("--grace", "0"), 5, []),
     ],
 )
@@ -67,4 +68,88 @@ def test_pool_ends_with_the_runner(conn, dsn, tmp_path, monkeypatch, work, optio
         command.signal(TERM)
         assert command.end() == code
         assert command.out.splitlines() == hooks
+        eventually(lambda: not is_running(worker))
+
+
+LEAVING = """
+import multiprocessing, os, time
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+from jobrunner import Jobs
+from jobrunner.cli.run import signals
+
+jobs = Jobs()
+kept = []
+
+def work():
+    Path("worker").write_text(str(os.getpid()))
+    while not Path("go").exists():
+        time.sleep(0.02)
+    Path("finished").touch()
+
+@jobs.handler("pooled")
+def pooled():
+    if os.environ["POOL"] == "executor":
+        kept.append(ProcessPoolExecutor(1))
+        kept[0].submit(work)
+    elif os.environ["POOL"] == "multiprocessing":
+        kept.append(multiprocessing.Pool(1))
+        kept[0].apply_async(work)
+    else:
+        import joblib
+        kept.append(joblib.Parallel(n_jobs=2, return_as="generator")([joblib.delayed(work)()]))
+    signals.EXIT_SECONDS = float(os.environ["EXIT_SECONDS"])
+"""
+
+
+@pytest.fixture
+def leaving(conn, dsn, tmp_path, monkeypatch):
+    """Return a function that starts a runner whose one job leaves work in a pool. That ends once `go` exists."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "leaving.py").write_text(LEAVING)
+    enqueue(conn, make_kind(conn, "pooled"))
+
+    def start(pool, *options, exit_seconds):
+        environ = {"POOL": pool, "EXIT_SECONDS": str(exit_seconds), "MDM_NEW_INTERPRETERS": "1"}
+        return jobrunner(dsn, "--handlers", "leaving", "--kinds", "pooled", *options, **environ)
+
+    return start
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not Path("/proc/self").exists(), reason="needs /proc")
+@pytest.mark.parametrize(
+    ("pool", "options"),
+    [("joblib", ()), ("executor", ()), ("multiprocessing", ()), ("executor", ("--processes", "1"))],
+)
+def test_exit_waits_for_work_in_a_pool_but_not_for_the_idle_pool(leaving, conn, pool, options):
+    with leaving(pool, "--grace", "600", *options, exit_seconds=600) as command:
+        worker = eventually(Path("worker").read_text)
+        eventually(lambda: statuses(conn) == {"done": 1})
+        command.signal(TERM)
+        eventually(lambda: command.events("runner_stopping"))
+        with pytest.raises(TimeoutExpired):
+            command.end(0.5)
+        assert not command.events("runner_stopped")
+        Path("go").touch()
+        assert command.end() == 0
+        assert Path("finished").exists()
+        assert not command.events("pool_work_unfinished")
+        eventually(lambda: not is_running(worker))
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not Path("/proc/self").exists(), reason="needs /proc")
+@pytest.mark.parametrize(("pool", "grace"), [("joblib", "0.2"), ("multiprocessing", "0.2"), ("executor", "600")])
+def test_work_in_a_pool_is_killed_after_the_grace_period_or_a_second_signal(leaving, conn, pool, grace):
+    with leaving(pool, "--grace", grace, exit_seconds=1) as command:
+        worker = eventually(Path("worker").read_text)
+        eventually(lambda: statuses(conn) == {"done": 1})
+        command.signal(TERM)
+        if grace == "600":
+            eventually(lambda: command.events("runner_stopping"))
+            command.signal(TERM)
+        assert command.end() == 0
+        assert command.events("pool_work_unfinished")
         eventually(lambda: not is_running(worker))
