@@ -74,6 +74,12 @@ def saved_numbers() -> SavedNumbers:
     return run._history.numbers if run and run._history else SavedNumbers()
 
 
+def may_pass_text_in_dicts() -> bool:
+    """Return whether the current job is a workflow that has waited on a runner which let a dict's Decimals pass."""
+    run = CURRENT_RUN.get()
+    return bool(run and run._get_history().may_pass_text_in_dicts)
+
+
 def is_saved_key(value: Any) -> bool:
     """Return whether a value equals an integer key that the current run has got from a step or child."""
     return type(value) is int and value in saved_numbers().keys
