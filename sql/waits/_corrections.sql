@@ -43,9 +43,8 @@ begin
   set outcomes = (
     select jsonb_agg(
       case
-        when o.outcome ->> 'status' = 'done' and i.signal is not null
-          then o.outcome || jsonb_build_object(
-            'result', coalesce(i.outcome -> 'result', i.signal_value, o.outcome -> 'result'))
+        when o.outcome ->> 'status' = 'done' and i.signal is not null and i.outcome is not null
+          then (o.outcome - 'decimals') || mdm._with_result(i.outcome, i.signal_value)
         else o.outcome
       end order by o.place)
     from jsonb_array_elements(w.outcomes) with ordinality o (outcome, place)
@@ -104,7 +103,7 @@ $$;
 
 -- Gives the new value of a signal to the pending jobs that have received the old one, and not acted on it.
 -- A job that is running or locked keeps the old value, until a replay or another correction.
-create or replace function mdm._pass_on_correction(p_key text, p_tenant_id uuid, p_value jsonb)
+create or replace function mdm._pass_on_correction(p_key text, p_tenant_id uuid, p_value jsonb, p_decimals jsonb)
 returns void
 language plpgsql
 as $$
@@ -113,7 +112,7 @@ declare
 begin
   -- The copies that a purge of the signal has made.
   update mdm.aa_job_wait_item i
-  set outcome = jsonb_set(i.outcome, '{result}', p_value)
+  set outcome = mdm._with_decimals(jsonb_set(i.outcome, '{result}', p_value), p_decimals)
   where i.signal = p_key and i.tenant_id is not distinct from p_tenant_id and i.outcome is not null;
 
   v_job_ids := array(

@@ -34,7 +34,7 @@ AIMED = {
     "'', :tenant": "find_imports",
     "'awaited', '1', :tenant": "send_signal",
     """'sent', '1', :filter || '{"replace": true}'""": "put_signal",
-    "'sent', :tenant": "get_signal",
+    "'sent', :tenant": "get_signal get_signal_decimals",
     ":job, 'pending'": "show_key",
     "'awaited', :filter": "find_signal_waiters",
     "'value', 'new', '1 day', false, :tenant": "put_value",

@@ -29,7 +29,9 @@ KINDS = [
 
 REASONS = {
     "A worker gets the real job": "claim_job fail_job release_job yield_job run_sql_job_step try_finish_job",
-    "A producer gets real results, names and values": "get_job get_jobs get_job_wait get_signal get_django_task",
+    "A producer gets real results, names and values": (
+        "get_job get_jobs get_job_wait get_signal get_signal_decimals get_django_task"
+    ),
     "It needs pg_cron, and reads no job": "schedule_cleanup unschedule_cleanup _check_cron _cron_entries",
     "It only transforms its arguments, or reads attributes": (
         "_default_search_vector _search_vector _spellings_of_word _truncated_search_vector folded_vector "

@@ -6,6 +6,7 @@ import copy
 import json
 from contextlib import suppress
 from datetime import datetime, timedelta
+from decimal import Decimal
 from unittest.mock import patch
 
 from asgiref.sync import async_to_sync
@@ -228,8 +229,8 @@ class InOneTransaction(Workflows, Tasks, TestCase):
         async def parent(ctx):
             return [await ctx.wait("place", place.new()), await ctx.wait("review", Signal("review"))]
 
-        direct.signal(connection, "review", "yes")
-        assert async_to_sync(awaited)(parent.run()) == [1, "yes"]
+        direct.signal(connection, "review", Decimal("9.90"))
+        assert async_to_sync(awaited)(parent.run()) == [1, Decimal("9.90")]
         assert (place.run(), items()) == (2, ["tea", "tea"])
 
     def test_only_tasks_have_results(self):
