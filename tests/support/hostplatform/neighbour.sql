@@ -32,6 +32,7 @@ begin
   insert into mdm.blocked_recipient (tenant_id, email) values (c_tenant, 'ada@example.org');
   perform mdm.set_schedule('nightly', '0 3 * * *', 'export', c_payload, c_tenant);
   perform mdm.set_app_schedule('weekly', '0 3 * * 1', c_job);
+  perform set_config('mdm.signal_decimals', '{"classified": ""}', true);
   perform mdm.send_signal('sent', '"classified"', c_tenant);
   perform mdm.put_value('value', 'classified', '1 day', false, c_tenant);
   perform mdm.add_value_part('parts', 'classified', 'classified', 1, '1 day', c_tenant);
