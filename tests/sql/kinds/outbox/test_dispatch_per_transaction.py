@@ -89,6 +89,14 @@ def test_job_with_any_option_does_not_count(conn, tenant, statement):
     assert value(conn, LAST_JOB) > decoy
 
 
+def test_job_that_could_expire_before_the_commit_does_not_count(conn, tenant):
+    with conn.transaction(force_rollback=True):
+        call(conn, "set_job_kind", job_kind=KIND, settings={"expires_after": "1 hour"})
+        make_event(conn, tenant)
+        make_event(conn, tenant)
+        assert due_jobs(conn) == 2
+
+
 def test_job_of_another_kind_with_the_same_settings_does_not_count(conn, tenant):
     settings = "select priority, max_attempts from mdm.aa_job_kind where job_kind = %s"
     [(priority, max_attempts)] = conn.execute(settings, (KIND,))
