@@ -125,7 +125,7 @@ end
 $$;
 
 -- Describes the reactions that these unfinished jobs would get if they died, but do not get if they are cancelled.
--- A job that has never run has nothing to undo, and is left out.
+-- Pass their unfinished descendants too. A job that has never run has nothing to undo, and is left out.
 create or replace function mdm._skipped_reactions(p_job_ids bigint[])
 returns table (job_id bigint, reason text, detail text, job_kind text)
 language plpgsql
@@ -134,13 +134,14 @@ parallel safe
 as $$
 begin
   return query
+    with stopped (by_ancestor) as materialized (
+      select jsonb_object_agg(a.id, s.id order by s.id desc)  -- the last value of a key stays
+      from (select j.id from mdm.aa_job j where j.id = any (p_job_ids) and (j.status = 'dlq') is true) s
+      cross join lateral mdm._waiting_ancestors(s.id) a (id))
     select d.id, 'reaction skipped',
-      concat(format('on_death (%s) will not run, because the kind does not have react_to_cancel', d.on_death), (
-        select format('; if you cancel only job %s, which has stopped for a repair, its parent''s wait fails instead, '
-          'and on_death may run', min(s.id))
-        from unnest(mdm._unfinished_descendants(array[d.id])) s (id)
-        where mdm._needs_repair(s.id) and d.id in (select mdm._waiting_ancestors(s.id))
-        having count(*) > 0)),
+      concat(format('on_death (%s) will not run, because the kind does not have react_to_cancel', d.on_death),
+        '; if you cancel only job ' || (select s.by_ancestor ->> d.id::text from stopped s)
+          || ', which has stopped for a repair, its parent''s wait fails instead, and on_death may run'),
       d.on_death
     from mdm._reactions_due(p_job_ids, false) d
     where d.id not in (select c.id from mdm._reactions_due(p_job_ids, true) c)

@@ -77,6 +77,10 @@ begin
   end if;
   return query select n.reason, n.detail, null::timestamptz from mdm._notes_on_replay(v_job, '{}') n;
   return query
+    select 'work undone', u.detail, null::timestamptz
+    from mdm._undone_ancestors(array[p_job_id]) u
+    where mdm._is_replayable(v_job);
+  return query
     select case when e.expires_at <= v_now then 'expired' else 'expires' end,
       case
         when e.expires_at <= v_now then 'it did not start in time, and is about to be cancelled'

@@ -27,7 +27,10 @@ begin
       from mdm._dead_members(j.id, c_sorted_ids) m
       where (select true from mdm.aa_job_wait w where w.job_id = j.id and w.wait_no = 0)) n
     where j.id = any (c_sorted_ids)
-    order by j.id;
+    union all
+    select u.job_id, 'work undone', u.detail, jsonb_strip_nulls(u.details)
+    from mdm._undone_ancestors(c_sorted_ids) u
+    order by 1;
 end
 $$;
 

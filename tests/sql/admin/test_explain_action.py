@@ -272,6 +272,25 @@ def test_replay_of_a_child_names_the_reaction_of_its_workflow(conn, dsn, has_con
     assert [note["job_id"] for note in notes if note["reason"] == "work undone"] == [order_id]
 
 
+def test_replay_of_siblings_reads_the_reactions_of_their_workflow_once(conn):
+    make_kind(conn, "order", on_death=make_kind(conn, "refund"))
+    order = start_parent(conn, "order")
+    wait(conn, order, *[CHILD] * 5)
+    children = claim(conn, limit=5)
+    for child in children:
+        fail(conn, child, retryable=False)
+    child_ids = sorted(child["id"] for child in children)
+    fail(conn, resume(conn, kind="order")[0], retryable=False)
+    calls = "select coalesce(pg_stat_get_xact_function_calls('mdm._past_reactions'::regproc), 0)"
+    with conn.transaction():
+        conn.execute("set local track_functions = 'pl'")
+        before = value(conn, calls)
+        notes = call(conn, "explain_replay", job_ids=child_ids)
+        assert value(conn, calls) - before == len(child_ids) + 1
+    undone = [(note["job_id"], note["details"]["ancestor_id"]) for note in notes if note["reason"] == "work undone"]
+    assert undone == [(child_id, order["id"]) for child_id in child_ids]
+
+
 def test_cancelling_a_workflow_names_the_reaction_that_cancelling_its_child_would_not_skip(conn, dsn):
     order_id, ship_id = start_order(conn), stop_for_repair(conn, "ship")
     for action in ("stop", "discard"):
