@@ -200,8 +200,8 @@ def _count_children(login: Login, verb: str, job_ids: Sequence[int]) -> int:
 
 def _warnings(login: Login, verb: str, job_ids: Sequence[int]) -> list[str]:
     """Say what a cancellation does not undo, or that a job which is made due is paused."""
-    if verb == "run" and len(job_ids) == 1:
-        reasons = {each.reason for each in login.ask(operator.explain_job(job_id=job_ids[0]))}
-        return ["Its kind is paused, so it starts only when the pause ends."] if "kind paused" in reasons else []
+    if verb in ("run", "retry"):
+        kinds = login.act(operator.paused_kinds_of(job_ids), keep=False)
+        return [f"The kind {kind} is paused, so its jobs start only when the pause ends." for kind in kinds]
     imports = login.act(operator.unfinished_imports(job_ids), keep=False) if verb in ABANDONING else []
     return [sentence(import_warning(imports))] if imports else []

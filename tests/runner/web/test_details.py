@@ -86,13 +86,22 @@ def test_pause_of_a_kind_is_extended_with_its_reason(admin, conn):
 
 def test_pages_name_what_still_holds_a_job_or_hides_it(admin, conn):
     job_id, tenant_id = enqueue(conn, available_at="2100-01-01Z"), make_tenant(conn)
-    assert "kind is paused" not in admin.text(f"/act/run?job_id={job_id}")
+    assert "is paused" not in admin.text(f"/act/run?job_id={job_id}")
     call(conn, "pause_kind", job_kind="reindex")
-    assert "Its kind is paused" in admin.text(f"/act/run?job_id={job_id}")
+    for action in (f"run?job_id={job_id}", f"run?job_id={job_id},{enqueue(conn)}", f"retry?job_id={job_id}"):
+        assert "The kind reindex is paused" in admin.text(f"/act/{action}")
     admin.post("/act/limit", job_kind="reindex", tenant=tenant_id, max_running="0")
     admin.post("/act/limit", job_kind="reindex", tenant=tenant_id, max_rate="5/s")
     assert "Its jobs are still held" in admin.text("/")
     assert "Upper and lower case must match." in admin.text("/jobs?last_error=vat")
+
+
+def test_run_now_skips_a_job_that_was_discarded_meanwhile(admin, conn):
+    job_id = enqueue(conn, available_at="2100-01-01Z")
+    form = admin.form(f"/act/run?job_id={job_id}")
+    call(conn, "discard_job", job_id=job_id)
+    assert admin.post("/act/run", **form).status_code == 303
+    assert f"Skipped: no job {job_id}." in admin.text("/")
 
 
 def test_refusals_name_no_sql_function(admin, conn):
