@@ -65,3 +65,11 @@ def find_blocking_functions(conn: Connection) -> dict[str, str]:
         bookkeeping.configure(conn, {"mdm.is_doctor": "on"})
         run_files(conn, ["kinds/setup/blocking_functions.sql"])
         return bookkeeping.blocking_functions(conn)
+
+
+def find_plan_conditions(conn: Connection) -> list[tuple[str, str, bool]]:
+    """Run the installer's check of triggers. Return each problem with its remedy, and whether it loses data."""
+    with conn.transaction(force_rollback=True):
+        bookkeeping.configure(conn, {"mdm.is_doctor": "on"})
+        run_files(conn, ["kinds/setup/update_triggers.sql", "kinds/setup/compat/plan_conditions.sql"])
+        return [(each["problem"], each["remedy"], each["loses_data"]) for each in bookkeeping.plan_conditions(conn)]

@@ -1,7 +1,7 @@
 -- Names the platform's triggers that a reindex would fire, because they may take a new search vector for an edit. Only
 -- their owner knows whether that does harm, so this is no obstacle.
 -- The setting mdm.update_triggers gets each trigger with the statement that makes it skip a reindex, and nothing else.
--- `jobrunner migrate --plan` reads that.
+-- It also gets those that have a condition. `jobrunner migrate --plan` and compat/plan_conditions.sql read that.
 do $$
 declare
   -- It names no row, because another trigger may have changed that, and a generated column forbids it. The path is that
@@ -16,16 +16,19 @@ declare
 begin
   perform set_config('search_path', 'pg_catalog, pg_temp', true);  -- so that each name is printed with its schema
   select coalesce(jsonb_agg(jsonb_build_object(
+      'oid', t.oid,
       'trigger', n.name,
       'definition', pg_get_triggerdef(t.oid),
       'has_condition', t.tgqual is not null,
+      'condition', c_condition,
       'statement', concat(
         case t.tgconstraint when 0 then 'create or replace ' else format('drop trigger %s; create ', n.name) end,
         regexp_replace(substr(pg_get_triggerdef(t.oid), length('CREATE ') + 1), '(WHEN [(].*[)] )?EXECUTE FUNCTION ',
           format('when (%s) execute function ', c_condition)),
-        case t.tgenabled
-          when 'A' then format('; alter table %s enable always trigger %I', c.oid::regclass, t.tgname)
-        end,
+        -- Replacing a trigger resets when it fires.
+        format('; alter table %s ', c.oid::regclass)
+          || case t.tgenabled when 'A' then 'enable always' when 'R' then 'enable replica' when 'D' then 'disable' end
+          || format(' trigger %I', t.tgname),
         ';')) order by t.tgname), '[]'),
     string_agg(n.name, ', ' order by t.tgname) filter (where t.tgqual is null)
   into v_triggers, v_fired
@@ -38,12 +41,13 @@ begin
       or pg_partition_root(c.oid) = to_regclass('mdm.ddm_entity') and t.tgtype & c_for_each_row <> 0)
     and t.tgparentid = 0
     and t.tgtype & c_on_update <> 0
-    and t.tgenabled in ('O', 'A')
-    and (cardinality(t.tgattr::int2[]) = 0 or a.attnum = any (t.tgattr::int2[]))
+    and (t.tgqual is not null
+      or t.tgenabled in ('O', 'A') and (cardinality(t.tgattr::int2[]) = 0 or a.attnum = any (t.tgattr::int2[])))
     and p.oid is distinct from to_regprocedure('mdm._set_search_vector()')
     -- PostgreSQL's own functions, such as those of foreign keys, record nothing.
     and p.pronamespace <> 'pg_catalog'::regnamespace;
-  perform set_config('search_path', c_path, true), set_config('mdm.update_triggers', v_triggers::text, true);
+  perform set_config('search_path', c_path, true);
+  perform set_config('mdm.update_triggers', v_triggers::text, false);  -- the next file has its own transaction
   if v_fired is not null
     and current_setting('mdm.is_planning', true) is distinct from 'on'
     and current_setting('mdm.is_doctor', true) is distinct from 'on'

@@ -59,6 +59,11 @@ def blocking_functions(conn: Connection) -> dict[str, str]:
     return dict(scalar(conn, "select current_setting('mdm.blocking_functions')::jsonb"))
 
 
+def plan_conditions(conn: Connection) -> list[dict[str, Any]]:
+    """Return what sql/kinds/setup/compat/plan_conditions.sql has found."""
+    return list(scalar(conn, "select current_setting('mdm.plan_conditions')::jsonb"))
+
+
 def parse_feed(conn: Connection, table: str, columns: str) -> None:
     """Have the server parse the statements of the outbox's feed. That needs no privilege on a table, and runs nothing.
 
