@@ -354,12 +354,18 @@ def test_other_shapes_of_the_same_tables_install_without_further_edits(young):
         drop type index_status;
         alter table aa_audit_log add object_id uuid, alter tenant_id set not null, alter payload type json;
         alter table aa_email_log add job_id uuid not null, add error varchar(100), add template_id uuid not null;
-        alter table aa_email_suppression add lifted_at timestamptz;
+        alter table aa_outbox_event rename topic to event_type;
+        alter table aa_outbox_event alter event_type drop not null, alter created_at drop not null,
+          drop constraint aa_outbox_event_tenant_id_fkey;
+        create function name_it() returns trigger language plpgsql as $$ begin new.title := 'it'; return new; end $$;
+        create trigger name_it before insert on ddm_entity for each row execute function name_it();
         update aa_consumer set signing_secret = 'a plain secret'""",
     )
     file = File(young)
-    assert "$$topic, coalesce(subject_type::text, 'entity'), subject_id, body$$" in file.text
-    assert any("whatever its lifted_at" in each for each in file.listed("Proposals"))
+    assert "$$coalesce(event_type::text, ''), coalesce(subject_type::text, 'entity'), subject_id, body$$" in file.text
+    decisions = " ".join(file.listed("Open decisions"))
+    assert "refuse a pending event whose tenant is not in aa_tenant" in decisions
+    assert "ddm_entity.title is mandatory" in decisions
     file.decide(VECTOR_DECISION, "create trigger")
     file.decide(RIGHTS_DECISION, "security definer")
     file.decide(SCAN_DECISION)
@@ -371,6 +377,7 @@ def test_other_shapes_of_the_same_tables_install_without_further_edits(young):
     labels = {"unknown", "stale", "queued", "none", "building", "active", "failed"}
     assert set(young.column("select unnest(enum_range(null::mdm.index_status))::text")) == labels
     assert young.column("select secret from mdm.aa_webhook_endpoint") == ["whsec_YSBwbGFpbiBzZWNyZXQ="]
+    young.execute(young.app_dsn(), f"insert into platform_outbox_event (tenant_id, created_at) values ({NORD}, null)")
 
     # The view is a security invoker, so the report also names a missing privilege on its table.
     young.execute(young.dsn("platform"), "revoke select on mdm.aa_consumer from mdm_owner")

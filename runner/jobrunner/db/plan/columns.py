@@ -117,15 +117,6 @@ def default_rows_to_pending(draft: Draft) -> None:
         draft.confirm(note, f"alter table {table.sql} alter status set default 'pending';")
 
 
-def explain_suppressions(draft: Draft) -> None:
-    """A platform's list may keep the entries that it has lifted."""
-    table = draft.table("aa_email_suppression")
-    columns = table.columns.values() if table else ()
-    if ends := [each.name for each in columns if each.family == "B" or (each.family == "D" and not each.is_not_null)]:
-        note = f"Each row of aa_email_suppression blocks mail, whatever its {listed(ends)}. Delete those that you lift."
-        draft.propose(note=note)
-
-
 def _convert_to_enum(draft: Draft, table: Table, column: Column, enum: str) -> None:
     checks = draft.rows(CHECKS, table.sql, column.name)
     indexes = draft.rows(PARTIAL_INDEXES, table.sql, column.name)

@@ -11,6 +11,7 @@ type Obstacle = Mapping[str, Any]
 
 # Removing one obstacle can remove or uncover those with a later cause. Causes that are not listed come last.
 ORDER: Final = ("name", "type", "missing", "null", "unfilled", "choice")
+POLICY: Final = "create policy mdm_jobs on {} to {} using (true);"
 
 
 def turn_of(draft: Draft, obstacle: Obstacle) -> int:
@@ -28,8 +29,11 @@ def remove(draft: Draft, obstacle: Obstacle) -> None:
     cure = obstacle.get("cure") or []
     table = draft.table(subject.get("table", ""))
     match subject.get("cause"):
-        case "principal" | "filled by a trigger":
-            pass  # values.add_principals adds the principal
+        case "principal":
+            pass  # values.add_principals adds it
+        case "filled by a trigger":  # the check has only found the column's name in a function
+            if not draft.has_step(f"fill_{subject['table']}_{subject['column']}"):
+                draft.ask(obstacle["problem"])
         case "name" if cure:
             name = subject["name"]
             note = f"{name} becomes platform_{name}, because we need its name. Your code must use the new name."
@@ -48,7 +52,9 @@ def remove(draft: Draft, obstacle: Obstacle) -> None:
         case "suppression list":
             _ask_for_suppression_list(draft, cure)
         case "policy" if not cure:
-            draft.ask(obstacle["problem"], _policy(obstacle["finding"]))
+            # The report withholds this statement, because it shows a role of the platform every row.
+            hidden = re.fullmatch(r"row-level security hides rows of (.+) from (.+)", obstacle["finding"]["problem"])
+            draft.ask(obstacle["problem"], POLICY.format(*hidden.groups()) if hidden else obstacle["finding"]["remedy"])
         case _ if cure and not any(statement.startswith("--") for statement in cure):
             for statement in cure:
                 apply_cure(draft, statement)
@@ -74,16 +80,8 @@ def apply_cure(draft: Draft, statement: str) -> None:
         draft.propose(statement)
 
 
-def _policy(finding: Mapping[str, str]) -> str:
-    """Spell out the statement that the report withholds, because it shows a role of the platform every row."""
-    if hidden := re.fullmatch(r"row-level security hides rows of (.+) from (.+)", finding["problem"]):
-        return f"create policy mdm_jobs on {hidden[1]} to {hidden[2]} using (true);"
-    return finding["remedy"]
-
-
 def _ask_for_suppression_list(draft: Draft, create_table: list[str]) -> None:
     name = "mdm.aa_email_suppression"
-    policy = "create policy mdm_jobs on {} to mdm_owner using (true);"
     key = draft.value("select format(current_setting('mdm.suppression_key'), '<column>')")
     secured = any(table.has_row_security for table in draft.catalog.tables.values())
     draft.ask(
@@ -91,9 +89,9 @@ def _ask_for_suppression_list(draft: Draft, create_table: list[str]) -> None:
         "-- Either your list:",
         f"create view {name} with (security_invoker) as select tenant_id, <column> as address from mdm.<table>;",
         "grant select on mdm.<table> to mdm_owner;",
-        *([policy.format("mdm.<table>")] if secured else []),
+        *([POLICY.format("mdm.<table>", "mdm_owner")] if secured else []),
         f"create index on mdm.<table> ({key});",
         "-- Or a new one:",
         *(statement.removeprefix("-- ") for statement in create_table),
-        *([f"alter table {name} enable row level security;", policy.format(name)] if secured else []),
+        *([f"alter table {name} enable row level security;", POLICY.format(name, "mdm_owner")] if secured else []),
     )

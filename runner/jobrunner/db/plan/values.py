@@ -6,11 +6,14 @@ from jobrunner.db.plan.catalog import Column, Table
 from jobrunner.db.plan.draft import Draft, dollar_quoted, listed, literal
 
 PRINCIPALS: Final = "aa_principal"
-IMPORTS: Final = "aa_import"
 ACTING_PRINCIPAL: Final = "mdm.acting_principal()"
-UPLOADS: Final = (IMPORTS, "aa_import_row")  # `jobrunner import` writes these as the application
+UPLOADS: Final = ("aa_import", "aa_import_row")  # `jobrunner import` writes these as the application
 IS_OUR_WRITE: Final = "current_user = 'mdm_owner'"
 IS_LONG_TEXT: Final = "data_type::text in ('text', 'json')"
+# Any session can set mdm.import_id, so only a runner is believed.
+UPLOADER: Final = """(select {} from {}
+      where id = nullif(current_setting('mdm.import_id', true), '')::uuid
+        and pg_has_role(session_user, to_regrole('mdm_worker'), 'member'))"""
 RUNNER: Final = "runner"
 NEUTRAL: Final = frozendict({"D": "now()", "B": "false", "json": "'{}'", "A": "'{}'"})
 MACHINE: Final = "service_account"  # the specification's type of principal for a worker
@@ -19,9 +22,7 @@ MACHINE: Final = "service_account"  # the specification's type of principal for 
 def fill_column(draft: Draft, table: Table, column: Column) -> None:
     """Let our inserts succeed although they leave out a mandatory column."""
     where = f"{table.name}.{column.name}"
-    if column.references == PRINCIPALS:
-        _default_to_acting_principal(draft, table, column)
-    elif column.name == "id" and column.family == "uuid":
+    if column.name == "id" and column.family == "uuid":
         _set_default(draft, table, column, "gen_random_uuid()", "a random value")
     elif column.name == "tenant_id" and (tenant := _parents_tenant(draft, table, "new")):
         note = f"{where} is copied from the parent row if an insert omits it, also one of yours."
@@ -45,8 +46,8 @@ def keep_long_texts_savable(draft: Draft) -> None:
     """Build no B-tree for what is searchable today, unless the reader asks for it, and none for later long texts."""
     note = (
         "This file indexes keys, principals' names and mail addresses. It also starts an index build for each sortable"
-        " attribute, each searchable one that is not full_text_only, and each type that is_external_source_target. A"
-        " value over 2,700 bytes, or text in a sortable number, then cannot be saved, so first clear such flags."
+        " attribute, each searchable one that is not full_text_only, and each type that is_external_source_target. An"
+        " index refuses values over 2,700 bytes, and text in a sortable number, so clear flags where that matters."
     )
     table = draft.table("ddm_entity_type_attribute")
     if table is None or "full_text_only" in table.columns:
@@ -57,21 +58,20 @@ def keep_long_texts_savable(draft: Draft) -> None:
         f"alter table {table.sql} add column full_text_only boolean default false;",
         f"{fill} searchable or {IS_LONG_TEXT};",
         *_fill_by_trigger(draft, table, "full_text_only", f"new.full_text_only or new.{IS_LONG_TEXT}", "data_type"),
+        note="Attributes of the type text or json are full_text_only, so that searchable builds no index for them.",
     )
-    note += " Texts, JSON and all that is searchable today become full_text_only. To give filters on short values"
-    return draft.ask(f"{note} an index, name the long types.", f"{fill} data_type::text in (<long_types>);")
+    note += " All that is searchable today becomes full_text_only. To index short values for filters, list the long"
+    return draft.ask(f"{note} types, such as 'text', 'json'.", f"{fill} data_type::text in (<long_types>);")
 
 
 def derive_tenants(draft: Draft) -> None:
     """Add tenant_id to each table whose rows belong to a tenant only through their parent."""
-    for name in draft.contract.tables:
-        table = draft.table(name)
-        if table is None or "tenant_id" in table.columns or "tenant_id" not in draft.contract.needs(name):
-            continue
-        if tenant := _parents_tenant(draft, table, "new"):
-            triggers = [draft.quoted(each.name) for each in draft.catalog.triggers if each.table == name]
+    for table in filter(None, map(draft.table, draft.contract.tables)):
+        is_missing = "tenant_id" in draft.contract.needs(table.name).keys() - table.columns
+        if is_missing and (tenant := _parents_tenant(draft, table, "new")):
+            triggers = [draft.quoted(each.name) for each in draft.catalog.triggers if each.table == table.name]
             draft.confirm(
-                f"{name} gets a mandatory tenant_id from its parent row, which each login that inserts must see.",
+                f"{table.name} gets a mandatory tenant_id from its parent row, which each login that inserts must see.",
                 f"alter table {table.sql} add column tenant_id uuid;",
                 # They would take the copy for an edit of each row.
                 *(f"alter table {table.sql} disable trigger {trigger};" for trigger in triggers),
@@ -88,14 +88,14 @@ def allow_null(draft: Draft, table: Table, column: Column) -> None:
     draft.confirm(note, f"alter table {table.sql} alter {column.sql} drop not null;")
 
 
-def replace_session_defaults(draft: Draft) -> None:
-    """A default that takes the author from the application's session has no value in a job."""
+def fill_authors(draft: Draft) -> None:
+    """Give our rows an author. A default that takes one from the application's session has no value in a job."""
     for table in filter(None, map(draft.table, draft.contract.tables)):
         filled = draft.contract.values(table.name, "insert")
         for column in table.referring_to(PRINCIPALS) if filled else ():
-            is_theirs = column.default and ACTING_PRINCIPAL not in column.default and column.name not in filled
-            if is_theirs and (column.is_not_null or table.name not in UPLOADS):
-                _default_to_acting_principal(draft, table, column)
+            if column.name not in filled and (column.is_not_null or (column.default and table.name not in UPLOADS)):
+                _create_acting_principal(draft, draft.catalog.tables[PRINCIPALS], draft.table("aa_import"))
+                _set_default(draft, table, column, ACTING_PRINCIPAL, "the uploader, the login's principal or unknown")
 
 
 def past_policies(table: Table, *statements: str) -> list[str]:
@@ -109,8 +109,7 @@ def add_principals(draft: Draft) -> None:
     table = draft.catalog.tables.get(PRINCIPALS)
     if table is None or "name" not in table.columns:
         return
-    mandatory = [column for column in table.columns.values() if column.is_mandatory]
-    mandatory = [column for column in mandatory if column.name not in ("name", "role_name")]
+    mandatory = [each for key, each in table.columns.items() if each.is_mandatory and key not in ("name", "role_name")]
     statements = []
     for name, login, exists in (
         ("unknown", "null", "name = 'unknown'"),
@@ -125,12 +124,11 @@ def add_principals(draft: Draft) -> None:
                 f"insert into {table.sql} ({listed(values)})\nselect {listed(values.values())}\n"
                 f"where not exists ({is_present});"
             )
-    if not statements:
-        return
     note = 'The audit log names two new principals: "job runner", and "unknown" for logins without a principal.'
     if mandatory:
         note += f" Check their {listed(column.name for column in mandatory)}."
-    draft.propose(*past_policies(table, *statements), note=note)
+    if statements:
+        draft.propose(*past_policies(table, *statements), note=note)
 
 
 def _value_for(column: Column, name: str) -> str:
@@ -143,46 +141,27 @@ def _value_for(column: Column, name: str) -> str:
     return NEUTRAL.get(column.family, f"<{column.name}>")
 
 
-def _default_to_acting_principal(draft: Draft, table: Table, column: Column) -> None:
-    if ACTING_PRINCIPAL not in draft.catalog.routines:
-        _create_acting_principal(draft)
-    who = "the import's uploader" if table.name == "ddm_entity" and _uploader(draft) else "the login's principal"
-    _set_default(draft, table, column, ACTING_PRINCIPAL, f'{who}, or else "unknown",')
-
-
 def _set_default(draft: Draft, table: Table, column: Column, value: str, description: str) -> None:
     """Add a value for our inserts. The application's own keep their default, unless we cannot tell them apart."""
-    if table.name not in UPLOADS:
-        value = f"case when {IS_OUR_WRITE} then {value} end"
+    is_shared = table.name in UPLOADS
+    value = value if is_shared else f"case when {IS_OUR_WRITE} then {value} end"
     value = f"coalesce({column.default}, {value})" if column.default else value
     statement = f"alter table {table.sql} alter {column.sql} set default {value};"
-    note = f"{table.name}.{column.name} gets {description} in the rows that we insert"
-    if table.name in UPLOADS:
-        draft.confirm(f"{note}, and also if your own code omits it.", statement)
+    note = f"In the rows that we insert, {table.name}.{column.name} is {description}."
+    if is_shared:
+        draft.confirm(f"{note} That also holds if your own code omits it.", statement)
     else:
-        draft.propose(statement, note=f"{note}.")
+        draft.propose(statement, note=note)
 
 
-def _uploader(draft: Draft) -> Column | None:
-    imports = draft.table(IMPORTS)
+def _create_acting_principal(draft: Draft, principals: Table, imports: Table | None) -> None:
+    if ACTING_PRINCIPAL in draft.catalog.routines:
+        return
     authors = imports.referring_to(PRINCIPALS) if imports else []
-    return max(authors, key=lambda column: column.is_not_null, default=None)
-
-
-def _create_acting_principal(draft: Draft) -> None:
-    principals = draft.catalog.tables[PRINCIPALS]
-    sources = [
-        f"(select id from {principals.sql} where {condition} limit 1)"
-        for condition in ("role_name = session_user", "name = 'unknown'")
-    ]
-    if uploader := _uploader(draft):
-        # Any session can set mdm.import_id, so only a runner is believed.
-        sources.insert(
-            0,
-            f"(select {uploader.sql} from mdm.{IMPORTS}\n"
-            "      where id = nullif(current_setting('mdm.import_id', true), '')::uuid\n"
-            "        and pg_has_role(session_user, to_regrole('mdm_worker'), 'member'))",
-        )
+    uploader = max(authors, key=lambda column: column.is_not_null, default=None)
+    conditions = ("role_name = session_user", "name = 'unknown'")
+    sources = [UPLOADER.format(uploader.sql, imports.sql)] if imports and uploader else []
+    sources += [f"(select id from {principals.sql} where {condition} limit 1)" for condition in conditions]
     # A forced policy would hide the rows from the function's owner, but not from a job.
     security = "invoker" if principals.forces_row_security else "definer"
     body = f"\nbegin\n  return coalesce(\n    {',\n    '.join(sources)});\nend\n"

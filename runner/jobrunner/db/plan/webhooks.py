@@ -14,7 +14,10 @@ ENDPOINTS: Final = "aa_webhook_endpoint"
 STATUSES: Final = ("pending", "dispatched", "failed")
 CONTENT: Final = (Need("event_type", "text"), Need("payload", "jsonb"))
 # A NULL that our outbox refuses would fail the platform's own insert.
-NEVER_NULL: Final = frozendict({"object_type": "coalesce({}::text, 'entity')", "payload": "coalesce({}, '{{}}')"})
+FOR_NULL: Final = frozendict(event_type="''", object_type="'entity'", payload="'{}'")
+STATE: Final = frozendict(
+    enabled="boolean not null default true", failures="int not null default 0", paused_until="timestamptz"
+)
 BASE64_SECRET: Final = (
     "case when starts_with({0}, 'whsec_') then {0}\n"
     "    else 'whsec_' || translate(encode(convert_to({0}, 'UTF8'), 'base64'), chr(10), '') end"
@@ -24,22 +27,20 @@ BASE64_SECRET: Final = (
 def set_outbox_aside(draft: Draft) -> None:
     """Free the name of an outbox that does not fit the contract, and note which table is to feed ours."""
     table = draft.table(OUTBOX)
+    needs = draft.contract.needs(OUTBOX).values()
     if table is None:
         found = [each for each in draft.other_tables() if _is_outbox(each)]
         draft.outbox = found[0].name if len(found) == 1 and OUTBOX not in draft.catalog.tables else None
-        rename_key(draft, draft.outbox or "")
-        return
-    needs = draft.contract.needs(OUTBOX).values()
-    if all(need.name in table.columns and need.accepts(table.columns[need.name]) for need in needs):
+    elif all(need.name in table.columns and need.accepts(table.columns[need.name]) for need in needs):
         draft.propose(note=f"Our retention deletes the dispatched events of {OUTBOX}.")
         _ask_about_event_time(draft, table)
-        return
-    for name in filter(draft.table, (OUTBOX, "aa_webhook_delivery")):
-        aside = name.replace("aa_", "platform_", 1)
-        note = f"Table {name} becomes {aside}, and we create our own. Your code must use the new name."
-        if draft.rename(f"alter table mdm.{name} rename to {aside};", Rename(name, aside), note) and name == OUTBOX:
-            draft.outbox = aside
-            rename_key(draft, aside)
+    else:
+        for name in filter(draft.table, (OUTBOX, "aa_webhook_delivery")):
+            aside = name.replace("aa_", "platform_", 1)
+            note = f"Table {name} becomes {aside}, and we create our own. Your code must use the new name."
+            if draft.rename(f"alter table mdm.{name} rename to {aside};", Rename(name, aside), note) and name == OUTBOX:
+                draft.outbox = aside
+    rename_key(draft, draft.outbox or "")
 
 
 def feed_outbox(draft: Draft) -> None:
@@ -50,6 +51,8 @@ def feed_outbox(draft: Draft) -> None:
     for name in ("id", "tenant_id"):
         if name not in table.columns:
             draft.ask(f"Each event of {table.name} needs its {name}. Rename your column, or add and fill one.")
+    if "tenant_id" in table.columns and table.columns["tenant_id"].references is None:
+        draft.ask(f"{table.name} will refuse a pending event whose tenant is not in aa_tenant. Write NULL for none.")
     _prepare_status(draft, table)
     _ask_about_event_time(draft, table)
     values = _event_values(table)
@@ -75,8 +78,7 @@ def connect_endpoints(draft: Draft) -> None:
     for need in needs.values():
         if need.name not in found and not need.is_ours and (column := _only(candidates(table, need, needs))):
             found[need.name] = column
-    additions = {"enabled": "boolean not null default true", "failures": "int not null default 0"}
-    additions |= {"paused_until": "timestamptz"}
+    additions = {name: kind for name, kind in STATE.items() if name not in found}
     values = {name: found[name].sql if name in found else name if name in additions else f"<{name}>" for name in needs}
     if "event_types" not in found:
         values["event_types"] = "null::text[]"
@@ -86,11 +88,7 @@ def connect_endpoints(draft: Draft) -> None:
     is_live = "\nwhere deleted_at is null" if "deleted_at" in table.columns else ""
     updated = listed(values[name] for name in draft.contract.values(ENDPOINTS, "update"))
     draft.propose(
-        *(
-            f"alter table {table.sql} add column {name} {kind};"
-            for name, kind in additions.items()
-            if name not in found
-        ),
+        *(f"alter table {table.sql} add column {name} {kind};" for name, kind in additions.items()),
         f"create view mdm.{ENDPOINTS} with (security_invoker) as\nselect {columns}\nfrom {table.sql}{is_live};",
         *open_to_jobs(draft, table, f"select, update ({updated})"),
         note=f"We post to the endpoints in {table.name}, sign with their secrets, which must not be encrypted, and"
@@ -164,8 +162,8 @@ def _event_values(table: Table) -> list[str]:
     values = []
     for name, (possible, otherwise) in guesses.items():
         column = found.get(name) or _only(possible)
-        if column and not column.is_not_null and name in NEVER_NULL:
-            values.append(NEVER_NULL[name].format(column.sql))
+        if column and not column.is_not_null and name in FOR_NULL:
+            values.append(f"coalesce({column.sql}{'' if name == 'payload' else '::text'}, {FOR_NULL[name]})")
         else:
             values.append(column.sql if column else otherwise)
     return values
