@@ -21,7 +21,7 @@ ADDRESS: Final = re.compile(r"\S*@\S*|https?://\S*")
 # Providers report the sender's problems with any status code, including those of an unknown or full mailbox.
 SENDER_WORDS: Final = re.compile(
     r"sender|sendas|\bfrom\W* (address|header|domain|field)|your (account|mailbox|domain|plan|quota)|suspend"
-    r"|outgoing|outbound|submission|sending|to send|daily|hourly|per (minute|hour|day)|\b(helo|ehlo)\b"
+    r"|outgoing|outbound|submission|sending|to send|daily|hourly|per (minute|hour|day)"
 )
 # Enhanced status codes (RFC 3463): an unknown address, or a message that is too large or malformed.
 MAIL_STATUS: Final = re.compile(r"[45]\.(1\.([12346]|10)|2\.3|3\.4|6\.\d+)\b|5\.4\.1\b")
@@ -34,9 +34,9 @@ NOT_THE_FILE: Final = re.compile(
     r"^5\.3\.|account|quota|storage|spam|authenticat"
     r"|\bscan|unavailable|not available|is down|temporar|try again later|time(d )?out"
 )
-# The sender's address, the mail system, congestion, security and policy.
+# The sender's address, the mail system, congestion, security, policy and our greeting.
 PROVIDER_SIGNS: Final = re.compile(
-    r"^[45]\.(1\.[78]|3\.\d+|4\.5|7\.\d+)\b|relay(ing| access)|authenticat|not verified|access denied"
+    r"^[45]\.(1\.[78]|3\.\d+|4\.5|7\.\d+)\b|relay(ing| access)|authenticat|not verified|access denied|\b(helo|ehlo) "
 )
 # For servers that send no status code, or an unspecific one.
 MAIL_WORDS: Final = re.compile(
