@@ -180,6 +180,19 @@ def test_parents_that_share_a_child_are_deleted_without_waiting_for_each_other(c
     assert value(conn, "select count(*) from mdm.aa_job_step") == 0
 
 
+def test_child_that_is_discarded_while_its_parent_is_purged_violates_no_invariant(conn, connect, parent):
+    wait(conn, parent, {**CHILD, "idempotency_key": f"mail {ADA}"})
+    child = claim_one(conn)
+    fail(conn, child, retryable=False)
+    finish(conn, resume(conn)[0])
+    conn.execute("update mdm.aa_job set completed_at = '2000-01-01' where id = %s", [parent["id"]])
+    with conn.transaction():
+        call(conn, "purge_jobs")
+        call(connect(), "discard_job", job_id=child["id"])
+    assert value(conn, "select count(*) from mdm.aa_job") == 0
+    assert {row["violations"] for row in call(conn, "check_job_invariants")} == {0}
+
+
 def test_inherited_keys_stay_hidden_once_the_first_job_is_deleted(conn, parent):
     second = continue_job(conn, parent, payload={})
     conn.execute("update mdm.aa_job set completed_at = '2000-01-01' where id = %s", [parent["id"]])
