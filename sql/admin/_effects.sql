@@ -143,7 +143,8 @@ begin
         '; if you cancel only job ' || (select s.by_ancestor ->> d.id::text from stopped s)
           || ', which has stopped for a repair, its parent''s wait fails instead, and on_death may run'),
       d.on_death
-    from mdm._reactions_due(p_job_ids, false) d
+    -- OFFSET keeps the checks below away from jobs without on_death.
+    from (select r.* from mdm._reactions_due(p_job_ids, false) r offset 0) d
     where d.id not in (select c.id from mdm._reactions_due(p_job_ids, true) c)
       and (
         select mdm._shows_a_run(j) or mdm._has_waited_or_continued(j.id)
