@@ -131,14 +131,18 @@ begin
   insert into mdm.aa_job_step (job_id, name, value)
   select m.job_id, 'jobrunner.secret key ' || gen_random_uuid()::text, to_jsonb(m.name)
   from (
-    select unnest(array_agg(g.job_id)) as job_id, unnest(array_agg(k.name)) as name, unnest(array_agg(k.key)) as key,
-      unnest(mdm._shown_names(g.source_id, array_agg(k.key), null, true)) as shown
+    select array_agg(g.job_id) as job_ids, array_agg(k.name) as names, array_agg(k.key) as keys,
+      -- Each key is masked once, because thousands of successors may have inherited it.
+      jsonb_object(array_agg(distinct k.key), mdm._shown_names(g.source_id, array_agg(distinct k.key), null, true))
+        as shown
     from unnest(p_source_ids, p_job_ids) g (source_id, job_id)
     cross join lateral (select a.idempotency_key, a.lock_key from mdm.aa_job a where a.id = g.job_id offset 0) j
     cross join lateral (values ('idempotency_key', j.idempotency_key), ('lock_key', j.lock_key)) k (name, key)
     where k.key is not null
-    group by g.source_id) m
-  where m.shown <> m.key
+    group by g.source_id
+    offset 0) s
+  cross join lateral unnest(s.job_ids, s.names, s.keys) m (job_id, name, key)
+  where s.shown ->> m.key <> m.key
     and (select true from mdm._secret_keys(m.job_id) n where n.name = to_jsonb(m.name) limit 1) is null
   group by m.job_id, m.name;
 end
