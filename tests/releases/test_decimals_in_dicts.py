@@ -5,7 +5,8 @@ from decimal import Decimal
 import pytest
 
 from factories.jobs import call, enqueue, make_kind
-from releases.receipt_workflows import jobs
+from jobrunner import Jobs
+from releases.receipt_workflows import book, jobs
 from releases.versions import CHECKOUT
 from runnerkit import jobrunner
 
@@ -41,3 +42,16 @@ def test_workflow_that_was_waiting_at_the_upgrade_still_passes_its_dict(server_o
 
     release.run(dsn, *HANDLERS, "book")
     assert jobs.status(conn, booking).result == "19.80"
+
+
+@pytest.mark.parametrize("release", [LAST_THAT_ONLY_WARNED], indirect=True)
+def test_login_that_was_granted_only_get_signal_still_makes_direct_calls(server_of, release, connect):
+    server = server_of(release)
+    dsn = server.dsn()
+    conn = connect(dsn=dsn)
+    conn.execute("create role reader; grant usage on schema mdm to reader")
+    conn.execute("grant execute on function mdm.get_signal to reader")
+    CHECKOUT.install_schema(server, dsn, "migrate")
+    jobs.signal(conn, "paid", {"amount": Decimal("9.90")})
+    conn.execute("set role reader")
+    assert Jobs(connection=lambda: conn).handler(book.__wrapped__).run() == Decimal("19.80")
