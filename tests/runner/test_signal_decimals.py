@@ -8,6 +8,7 @@ from typing import Any
 import psycopg
 import pytest
 from psycopg.types.json import Jsonb
+from pydantic import BaseModel, HttpUrl
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from factories.jobs import call as sql_call
@@ -19,6 +20,7 @@ from orms import url_of
 from runnerkit import drain
 
 PRICE = Decimal("9.90")
+LINK = "https://example.org/"
 SENT = {"amount": PRICE, "order": "12", "lines": [{7: Decimal("0.00")}], "taxes": {Decimal("0.19"): 1}}
 RECEIVED = {"amount": PRICE, "order": "12", "lines": [{"7": Decimal("0.00")}], "taxes": {Decimal("0.19"): 1}}
 jobs = Jobs(max_attempts=1)
@@ -28,6 +30,11 @@ received = []
 @dataclass
 class Payment:
     amount: Decimal
+
+
+class Receipt(BaseModel):
+    amount: Decimal
+    links: set[HttpUrl]
 
 
 @jobs.handler
@@ -90,6 +97,7 @@ def test_wait_returns_the_decimals_and_integer_keys_as_text(conn, dsn, connect, 
         (PRICE, None, PRICE),
         ("9.90", None, "9.90"),
         (Payment(PRICE), None, {"amount": PRICE}),
+        (Receipt(amount=PRICE, links={LINK}), None, {"amount": PRICE, "links": [LINK]}),
         ({"amount": PRICE}, Payment, Payment(PRICE)),
         ({"amount": PRICE}, dict[str, str], {"amount": "9.90"}),
         ({"amount": PRICE}, dict[str, Any], {"amount": PRICE}),
