@@ -11,7 +11,7 @@ from jobrunner.payload.encoding import DICTS, SCALARS
 def attributes_of(value: Any) -> dict[str, Any] | None:
     """Return the fields of a dataclass or model."""
     if is_dataclass(value):
-        return {field.name: getattr(value, field.name) for field in fields(value)}
+        return {field.name: getattr(value, field.name, None) for field in fields(value)}
     if hasattr(type(value), "model_fields"):
         return {name: getattr(value, name, None) for name in type(value).model_fields} | (value.model_extra or {})
     return None

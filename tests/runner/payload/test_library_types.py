@@ -83,7 +83,7 @@ def test_unresolved_field_of_a_library_counts_as_any(install, folder, record, de
     assert call(shop.jobs["pay"], {"params": {"day": "2100-01-31", "amount": "9.90", "fee": "1"}}) == SENT | {
         "fee": "1"
     }
-    with pytest.raises(TypeError, match="a Decimal in params would arrive as text"):
+    with pytest.raises(TypeError, match=r"a Decimal in params\.tax would arrive as text"):
         shop.pay.new(SENT | {"tax": Decimal(1)})
 
 
