@@ -25,7 +25,7 @@ from typing import (
     get_type_hints,
 )
 
-from jobrunner.payload.libraries import is_library, note_handlers_in
+lazy from jobrunner.payload.libraries import is_library, note_handlers_in
 
 QUALIFIERS: Final = (Required, NotRequired, ReadOnly, Final)  # these say nothing about the value
 EXTRA_ITEMS: Final = "__extra_items__"  # among the annotations of a TypedDict, that of its other keys
