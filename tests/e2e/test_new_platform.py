@@ -283,7 +283,7 @@ def test_platform_with_forced_tenant_policies_and_its_own_vectors_keeps_its_tena
         alter table webhook_subscription force row level security""",
     )
     file = File(platform)
-    assert len(file.listed("Open decisions")) == 8
+    assert len(file.listed("Open decisions")) == 9
     formula = "setweight(words(new.attributes), 'A')"
     file.decide(VECTOR_DECISION, "entity_vector_for_jobs", formula=formula)
     file.decide("Which addresses must get no mail?", "<table>", table="blocked_recipient", column="email")
@@ -326,7 +326,7 @@ def test_platform_with_binding_names_gets_the_rest_and_decides_what_cannot_be_in
     )
     file = File(platform)
     assert set(file.renames()) == {"aa_outbox_event", "job_status"}
-    assert len(file.listed("Open decisions")) == 11
+    assert len(file.listed("Open decisions")) == 12
     file.decide("Which column of aa_email_log is our recipient?", "rename mailbox")
     file.decide("row-level security hides rows of mdm.audit_trail from platform", "to platform using")
     file.decide("Which addresses must get no mail?", "^(?!.*<table>)")

@@ -199,8 +199,7 @@ def test_each_change_of_a_function_is_a_decision(untouched):
     platform.execute(
         "plat_owner",
         """create function mdm.label() returns text language sql as $$ select 'read from aa_outbox_event' $$;
-        create function mdm.key_of(e mdm.ddm_entity) returns text language sql as $$ select e.code $$;
-        alter table mdm.ddm_entity add foreign key (updated_by) references mdm.aa_principal on delete set null""",
+        create function mdm.key_of(e mdm.ddm_entity) returns text language sql as $$ select e.code $$""",
     )
     asked = " ".join(decisions(plan(platform.dsn("installer"))))
     assert set(re.findall(r"Your function mdm\.(\w+)", asked)) == {"entity_after", "entity_before", "key_of", "label"}

@@ -28,33 +28,26 @@ def keep_reindex_out_of_triggers(draft: Draft) -> None:
 
 
 def choose_vectors(draft: Draft) -> None:
-    """Ask who computes the vectors, unless the file has added their column."""
+    """Only the platform's code shows whether it computes the vectors."""
     table = draft.table(ENTITIES)
     if table is None or "search_vector" not in table.columns:
         return
     writers = dict.fromkeys([draft.owner, *(role for (role,) in draft.rows(WRITERS, table.sql))])
     draft.propose(f"grant execute on function {WRITER_FUNCTIONS} to {listed(writers)};", part=Part.CONNECT)
-    our_trigger = (
+    draft.ask(
+        f"Who computes {ENTITIES}.search_vector? If your code or a trigger does, give a reindex your formula.",
+        "-- Either your formula, in which new is the entity:",
+        # Its body is in quotes, because a bound one would keep the platform from altering the table.
+        f"create function {VECTOR_FUNCTION}(new {table.sql}, searchable_keys text[]) returns tsvector"
+        " language sql stable set search_path = mdm, pg_temp as $vector$ select <formula> $vector$;",
+        f"grant execute on function {VECTOR_FUNCTION} to mdm_owner;",
+        f"alter function {VECTOR_FUNCTION} owner to {draft.owner};",
+        f"perform mdm.set_search_vector_function('{VECTOR_FUNCTION}');",
+        "-- Or our trigger, which replaces the vectors that you write. Then drop any of yours, and reindex:",
         f"create trigger ddm_entity_search_vector before insert or update on {table.sql}"
-        " for each row execute function mdm._set_search_vector('if changed');"
+        " for each row execute function mdm._set_search_vector('if changed');",
+        part=Part.CONNECT,
     )
-    if not draft.has_step(f"{table.sql} add column search_vector"):
-        draft.ask(
-            f"Who computes {ENTITIES}.search_vector? If your code or a trigger does, give a reindex your formula.",
-            "-- Either your formula, in which new is the entity:",
-            # Its body is in quotes, because a bound one would keep the platform from altering the table.
-            f"create function {VECTOR_FUNCTION}(new {table.sql}, searchable_keys text[]) returns tsvector"
-            " language sql stable set search_path = mdm, pg_temp as $vector$ select <formula> $vector$;",
-            f"grant execute on function {VECTOR_FUNCTION} to mdm_owner;",
-            f"alter function {VECTOR_FUNCTION} owner to {draft.owner};",
-            f"perform mdm.set_search_vector_function('{VECTOR_FUNCTION}');",
-            "-- Or our trigger, which replaces the vectors that you write. Then drop any of yours, and reindex:",
-            our_trigger,
-            part=Part.CONNECT,
-        )
-    else:
-        note = f"Our trigger computes {ENTITIES}.search_vector from the searchable attributes."
-        draft.propose(our_trigger, note=note, part=Part.CONNECT)
 
 
 def explain_imports(draft: Draft) -> None:

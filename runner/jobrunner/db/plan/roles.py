@@ -16,9 +16,6 @@ UPLOAD_FUNCTIONS: Final = (
     "mdm.import_attributes, mdm.create_import, mdm.check_import, mdm.submit_import,\n"
     "  mdm.import_progress, mdm.import_rejects"
 )
-CASCADES_TO_TRIGGERS: Final = """
-    select from pg_constraint k join pg_trigger t on t.tgrelid = k.conrelid and not t.tgisinternal
-    where k.conrelid = %s::regclass and concat(k.confupdtype, k.confdeltype) ~ '[cnd]'"""
 TABLES: Final = """pg_class
   where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p') and pg_has_role(relowner, 'usage')"""
 LOCK_TABLES: Final = f"do $$ begin perform pg_temp.lock_tables(array(select oid from {TABLES})); end $$;"
@@ -84,13 +81,11 @@ def give_entities_an_owner(draft: Draft) -> None:
             f"grant usage, create on schema mdm to {role};",
             part=Part.ROLES,
         )
-        note = f"{table.name} now belongs to {role}, so that the indexer owns nothing else. {table.owner} is a member."
-        statement = f"alter table {table.sql} owner to {role};"
-        if draft.rows(CASCADES_TO_TRIGGERS, table.sql):
-            note += " When a foreign key cascades, the table's triggers run as the new role, so grant it what they use."
-            draft.confirm(note, statement)
-        else:
-            draft.propose(statement, note=note)
+        draft.confirm(
+            f"{table.name} goes to the role {role}, so that the indexer owns nothing else. {table.owner} is a member."
+            " When a foreign key cascades to the table, its triggers run as that role, so grant it what they use.",
+            f"alter table {table.sql} owner to {role};",
+        )
     draft.propose(f"grant {role} to mdm_indexer;", part=Part.CONNECT)
 
 

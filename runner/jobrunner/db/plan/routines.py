@@ -136,13 +136,9 @@ def _old_names(source: str, renames: list[Rename], fired_by: set[str]) -> str:
     return listed(
         f"{rename.table}.{rename.old} (now {rename.new})" if rename.table else f"{rename.old} (now {rename.new})"
         for rename in renames
-        if _mentions(source, rename.old)
-        and (rename.table is None or rename.table in fired_by or _mentions(source, rename.table))
+        if _word(rename.old).search(source)
+        and (rename.table is None or rename.table in fired_by or _word(rename.table).search(source))
     )
-
-
-def _mentions(source: str, name: str) -> bool:
-    return _word(name).search(source) is not None
 
 
 def _word(name: str) -> re.Pattern[str]:
