@@ -31,6 +31,8 @@ TRIGGERS = {
     "two_events": "trigger two_events after insert or update on mdm.ddm_entity for each row",
     "statement": "trigger statement after update on mdm.ddm_entity referencing new table as changed",
     "deferred": "constraint trigger deferred after update on mdm.ddm_entity initially deferred for each row",
+    "with_when": "trigger with_when after update on mdm.ddm_entity for each row when (new.version < 1000)",
+    "with_columns": "trigger with_columns after update of attributes, search_vector on mdm.ddm_entity for each row",
 }
 ADDITIONS = f"""
     create extension citext schema public;
@@ -135,6 +137,8 @@ def test_triggers_fire_for_each_write_of_the_application_as_before(untouched, in
     assert effects(installed) == effects(untouched) == ([sorted(TRIGGERS)] * 2, [1])
     assert installed.column("select tgenabled from pg_trigger where tgname = 'before_row'") == ["A"]
     assert installed.fired_by("editor", EDIT) == sorted(TRIGGERS)
+    excluded = "update mdm.ddm_entity set attributes = attributes, version = 1000 where name = 'Supplier 2'"
+    assert installed.fired_by("plat_app", excluded) == sorted(TRIGGERS.keys() - {"with_when"})
 
 
 def test_only_a_reindex_skips_the_triggers(installed):

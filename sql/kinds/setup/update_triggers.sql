@@ -1,7 +1,8 @@
 -- Names the platform's triggers that a reindex would fire, because they may take a new search vector for an edit. Only
 -- their owner knows whether that does harm, so this is no obstacle.
 -- The setting mdm.update_triggers gets each trigger with the statement that makes it skip a reindex, and nothing else.
--- It also gets those that have a condition. `jobrunner migrate --plan` and compat/plan_conditions.sql read that.
+-- That statement replaces the trigger's own condition. `jobrunner migrate --plan` and compat/plan_conditions.sql read
+-- the setting, and put back what must stay. For the latter, it has every update trigger with a condition.
 do $$
 declare
   -- It names no row, because another trigger may have changed that, and a generated column forbids it. The path is that
@@ -18,8 +19,8 @@ begin
   select coalesce(jsonb_agg(jsonb_build_object(
       'oid', t.oid,
       'trigger', n.name,
-      'definition', pg_get_triggerdef(t.oid),
-      'has_condition', t.tgqual is not null,
+      'own_condition', substring(pg_get_triggerdef(t.oid) from ' WHEN [(](.*)[)] EXECUTE FUNCTION '),
+      'is_fired', f.is_fired,
       'condition', c_condition,
       'statement', concat(
         case t.tgconstraint when 0 then 'create or replace ' else format('drop trigger %s; create ', n.name) end,
@@ -37,12 +38,14 @@ begin
   join pg_catalog.pg_attribute a on a.attrelid = c.oid and a.attname = 'search_vector'
   join pg_catalog.pg_proc p on p.oid = t.tgfoid
   cross join format('%I on %s', t.tgname, c.oid::regclass) n (name)
+  cross join lateral (
+    select t.tgenabled in ('O', 'A') and (cardinality(t.tgattr::int2[]) = 0 or a.attnum = any (t.tgattr::int2[]))
+  ) f (is_fired)
   where (c.oid = to_regclass('mdm.ddm_entity')
       or pg_partition_root(c.oid) = to_regclass('mdm.ddm_entity') and t.tgtype & c_for_each_row <> 0)
     and t.tgparentid = 0
     and t.tgtype & c_on_update <> 0
-    and (t.tgqual is not null
-      or t.tgenabled in ('O', 'A') and (cardinality(t.tgattr::int2[]) = 0 or a.attnum = any (t.tgattr::int2[])))
+    and (t.tgqual is not null or f.is_fired)
     and p.oid is distinct from to_regprocedure('mdm._set_search_vector()')
     -- PostgreSQL's own functions, such as those of foreign keys, record nothing.
     and p.pronamespace <> 'pg_catalog'::regnamespace;

@@ -21,10 +21,15 @@ WRITERS: Final = """
 
 
 def keep_reindex_out_of_triggers(draft: Draft) -> None:
-    """Stop the triggers that every update fires from taking a new search vector for an edit."""
+    """Stop the platform's triggers from taking a new search vector for an edit."""
     for each in scalar(draft.conn, "select current_setting('mdm.update_triggers')::jsonb"):
-        if not each["has_condition"] and " UPDATE OF " not in each["definition"]:
-            draft.propose(each["statement"], note=f"A reindex does not fire your trigger {each['trigger']}.")
+        note = f"A reindex does not fire your trigger {each['trigger']}."
+        own, ours = each["own_condition"], each["condition"]
+        if each["is_fired"] and own is None:
+            draft.propose(each["statement"], note=note)
+        elif each["is_fired"]:  # PostgreSQL prints some conditions without the schema of their operator
+            statement = each["statement"].replace(ours, f"({own})\n  and ({ours})")
+            draft.confirm(f"{note} Its own condition is written anew, so check that.", statement)
 
 
 def choose_vectors(draft: Draft) -> None:

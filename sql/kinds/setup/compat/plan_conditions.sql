@@ -18,18 +18,17 @@ declare
   v_findings jsonb[] := '{}';
 begin
   for v_trigger in
-    select l.trigger as name, l.statement, l.condition as ours, w.condition, o.part, b.is_before,
+    select l.trigger as name, l.statement, l.condition as ours, l.own_condition as condition, o.part, b.is_before,
       exists (
         select
         from pg_catalog.pg_attribute a
         where a.attrelid = t.tgrelid and a.attgenerated <> '' and not a.attisdropped) as has_generated_column
     from jsonb_to_recordset(current_setting('mdm.update_triggers')::jsonb)
-      l (oid oid, trigger text, definition text, condition text, statement text)
+      l (oid oid, trigger text, own_condition text, condition text, statement text)
     join pg_catalog.pg_trigger t on t.oid = l.oid
     join pg_catalog.pg_proc p on p.oid = t.tgfoid
-    cross join lateral (select substring(l.definition from ' WHEN [(](.*)[)] EXECUTE FUNCTION ')) w (condition)
     cross join lateral (select t.tgtype & c_before <> 0) b (is_before)
-    join unnest(array[c_same_vector, c_other_row]) o (part) on strpos(w.condition, o.part) > 0
+    join unnest(array[c_same_vector, c_other_row]) o (part) on strpos(l.own_condition, o.part) > 0
     where t.tgconstraint = 0
       -- The plan compared the vectors only in BEFORE triggers. That is right for the one that computes them.
       and (o.part = c_other_row or b.is_before and (p.prosrc !~* 'new[.]search_vector *:=' or exists (
