@@ -443,6 +443,8 @@ def test_text_status_gets_the_labels_that_the_reader_lists_and_not_those_of_the_
     assert "seen_here" not in file.text
     asked = re.findall(r"Which values can (\S+)", " ".join(file.listed("Open decisions")))
     assert sorted(asked) == ["aa_email_log.status", "aa_import.status"]
+    converted = re.findall(r"(\S+) becomes the enum", " ".join(file.listed("Open decisions")))
+    assert sorted(converted) == sorted([*asked, "aa_import_row.status"])
     file.decide("Which values can aa_import.status", "labels", labels="'validating'")
     file.decide("Which values can aa_email_log.status", "labels", labels="'sent', 'bounced'")
     with pytest.raises(CommandError, match="seen_here"):

@@ -133,15 +133,15 @@ def _convert_to_enum(draft: Draft, table: Table, column: Column, enum: str) -> N
         draft.rehearse(ADD_LABELS.format(f"array(select distinct {column.sql}::text from {table.sql})", enum))
     # Variables, CASE and some drivers' parameters are texts, which could otherwise no longer be stored.
     casts = (f"create cast ({text} as {enum}) with inout as assignment;" for text in ("text", "varchar"))
-    draft.propose(
+    draft.confirm(
+        f"{where} becomes the enum {enum}, and loses its checks. Your code and functions must cast it to compare it"
+        f" with a text or to sort it as one, and expect our labels: {listed(draft.contract.labels()[enum])}.",
         *(cast for cast in casts if not draft.has_step(cast)),
         *(drop for drop, _ in checks + indexes),
         f"{alter} drop default;",
         f"{alter} type {enum} using {column.sql}::text::{enum};",
         *(f"{alter} set default {literal(label)};" for label in default),
         *(re.sub(r"::(?:text|character varying)\b", f"::{enum}", create) + ";" for _, create in indexes),
-        note=f"{where} becomes the enum {enum}. Your code must cast it to compare or sort it as text, and expect our"
-        f" labels: {listed(draft.contract.labels()[enum])}.",
     )
 
 
