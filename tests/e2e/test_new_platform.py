@@ -25,7 +25,7 @@ CREATE_INSTALLER, WRITE = sections(PAGE, "Write the file")
 CONFIRMATION = r"(?m)^do .*review the renames and decisions.*\n"
 NO_CHOICE = r"(?m)^do .*decision \d+ is open.*\n(?!--)"
 CLOCK_DECISION = "Consumers keep the event"
-INDEX_DECISION = "This file indexes"
+INDEX_DECISION = "This file starts index builds"
 VECTOR_DECISION = "Who computes ddm_entity.search_vector"
 RIGHTS_DECISION = "Jobs fire your trigger functions"
 SCAN_DECISION = "Does an attachment's row exist"
@@ -283,7 +283,7 @@ def test_platform_with_forced_tenant_policies_and_its_own_vectors_keeps_its_tena
         alter table webhook_subscription force row level security""",
     )
     file = File(platform)
-    assert len(file.listed("Open decisions")) == 9
+    assert len(file.listed("Open decisions")) == 10
     formula = "setweight(words(new.attributes), 'A')"
     file.decide(VECTOR_DECISION, "entity_vector_for_jobs", formula=formula)
     file.decide("Which addresses must get no mail?", "<table>", table="blocked_recipient", column="email")
@@ -326,7 +326,7 @@ def test_platform_with_binding_names_gets_the_rest_and_decides_what_cannot_be_in
     )
     file = File(platform)
     assert set(file.renames()) == {"aa_outbox_event", "job_status"}
-    assert len(file.listed("Open decisions")) == 12
+    assert len(file.listed("Open decisions")) == 13
     file.decide("Which column of aa_email_log is our recipient?", "rename mailbox")
     file.decide("row-level security hides rows of mdm.audit_trail from platform", "to platform using")
     file.decide("Which addresses must get no mail?", "^(?!.*<table>)")
@@ -459,6 +459,19 @@ def test_text_status_gets_the_labels_that_the_reader_lists_and_not_those_of_the_
     assert young.column("select status::text from mdm.aa_email_log") == ["bounced"]
 
 
+def test_reader_can_decline_the_indexes_that_would_refuse_long_texts(young):
+    file = File(young)
+    indexes = r"(?m)(^-- \d+\. These indexes .*\n(?:--.*\n)*do .*\n)(?:create index .*\n)+"
+    declined, count = re.subn(indexes, r"\1", file.text)
+    assert count == 1
+    young.psql(INSTALLER, accept_suggestions(declined))
+    long_text = "(select string_agg(md5(n::text), '') from generate_series(1, 200) n)"
+    young.execute(
+        young.app_dsn(),
+        f"insert into aa_email_log (tenant_id, recipient, subject, status) values ({NORD}, {long_text}, 'b', 'sent')",
+    )
+
+
 def test_converted_times_are_right_in_any_zone_and_events_are_in_the_order_of_their_edits(young):
     young.execute(
         young.dsn("platform"),
@@ -498,7 +511,7 @@ def test_file_starts_no_scan_of_an_abandoned_upload_and_no_index_of_a_long_text(
     )
     file = File(young)
     decisions = " ".join(file.listed("Open decisions"))
-    assert all(work in decisions for work in ("starts a scan", "starts an index build", "starts those that are"))
+    assert all(work in decisions for work in ("starts a scan", "starts index builds", "starts those that are"))
     file.decide(SCAN_DECISION, ".", not_committed="size_bytes is null")
     young.psql(INSTALLER, accept_suggestions(file.text))
     young.set_passwords()

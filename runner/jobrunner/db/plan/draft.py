@@ -55,6 +55,7 @@ class Draft:
     steps: list[Step] = field(default_factory=list)
     renames: list[Rename] = field(default_factory=list)
     ambiguous: set[tuple[str, str]] = field(default_factory=set)  # missing columns that may have another name
+    indexes: list[str] = field(default_factory=list)  # their statements, which become one step
     outbox: str | None = None  # the platform's table that feeds ours
     _catalog: Catalog | None = None
 
@@ -89,10 +90,6 @@ class Draft:
         else:
             self.ask(f"{note} The database refuses our proposal ({refusal}), so correct it.", *statements, part=part)
         return refusal is None
-
-    def add(self, statement: str) -> None:
-        """Add a statement that would take too long to rehearse."""
-        self.steps.append(Step(Part.TABLES, [statement]))
 
     def rename(self, statement: str, rename: Rename, note: str) -> bool:
         """Propose a rename that the platform's functions must follow."""

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from jobrunner.db.plan import columns, values
-from jobrunner.db.plan.draft import Draft, Rename
+from jobrunner.db.plan.draft import Draft, Part, Rename, Step
 
 type Obstacle = Mapping[str, Any]
 
@@ -68,14 +68,16 @@ def remove(draft: Draft, obstacle: Obstacle) -> None:
 def apply_cure(draft: Draft, statement: str) -> None:
     """Add a statement of the report, once. An index is built in the file's transaction, and not in the rehearsal."""
     statement = statement.replace(" index concurrently ", " index ", 1)
-    if draft.has_step(statement):
+    if draft.has_step(statement) or statement in draft.indexes:
         return
     # The application leaves a column NULL that we have added, so an index with one refuses none of its rows.
     key = re.match(r"create unique index on (\S+) (\(.*?\))", statement)
     if key and not any(draft.has_step(f"{key[1]} add column {name} ") for name in re.findall(r"\w+", key[2])):
         draft.confirm(f"{key[1]} will refuse rows with the same {key[2]}. Your code must write none.", statement)
-    elif re.match(r"(create (unique )?index|analyze) ", statement):
-        draft.add(statement)
+    elif statement.startswith("create index "):
+        draft.indexes.append(statement)
+    elif statement.startswith(("create unique index ", "analyze ")):
+        draft.steps.append(Step(Part.TABLES, [statement]))
     else:
         draft.propose(statement)
 

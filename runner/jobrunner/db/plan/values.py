@@ -3,7 +3,7 @@
 from typing import Final
 
 from jobrunner.db.plan.catalog import Column, Table
-from jobrunner.db.plan.draft import Draft, dollar_quoted, listed, literal
+from jobrunner.db.plan.draft import Draft, Part, Step, dollar_quoted, listed, literal
 
 PRINCIPALS: Final = "aa_principal"
 ACTING_PRINCIPAL: Final = "mdm.acting_principal()"
@@ -44,10 +44,13 @@ def fill_column(draft: Draft, table: Table, column: Column) -> None:
 
 def keep_long_texts_savable(draft: Draft) -> None:
     """Build no B-tree for what is searchable today, unless the reader asks for it, and none for later long texts."""
+    if draft.indexes:
+        note = "These indexes keep jobs fast, but refuse keys, names and mail addresses over 2,700 bytes. Delete the"
+        note += " index of a column that needs more."
+        draft.steps.append(Step(Part.TABLES, draft.indexes, note, is_open=True, is_live=True))
     note = (
-        "This file indexes keys, principals' names and mail addresses. It also starts an index build for each sortable"
-        " attribute, each searchable one that is not full_text_only, and each type that is_external_source_target. An"
-        " index refuses values over 2,700 bytes, and text in a sortable number, so clear flags where that matters."
+        "This file starts index builds for the flags sortable, searchable and is_external_source_target. An indexed"
+        " attribute refuses values over 2,700 bytes, and a sortable number refuses text. Clear flags to avoid that."
     )
     table = draft.table("ddm_entity_type_attribute")
     if table is None or "full_text_only" in table.columns:
@@ -60,8 +63,8 @@ def keep_long_texts_savable(draft: Draft) -> None:
         *_fill_by_trigger(draft, table, "full_text_only", f"new.full_text_only or new.{IS_LONG_TEXT}", "data_type"),
         note="Attributes of the type text or json are full_text_only, so that searchable builds no index for them.",
     )
-    note += " All that is searchable today becomes full_text_only. To index short values for filters, list the long"
-    return draft.ask(f"{note} types, such as 'text', 'json'.", f"{fill} data_type::text in (<long_types>);")
+    note += " What is searchable today becomes full_text_only, which builds no index. To index it for filters, list the"
+    return draft.ask(f"{note} types to skip, such as 'text', 'json'.", f"{fill} data_type::text in (<long_types>);")
 
 
 def derive_tenants(draft: Draft) -> None:
