@@ -50,7 +50,8 @@ ADDITIONS = f"""
     alter table mdm.ddm_entity add is_live boolean generated always as (deleted_at is null) stored;
     grant usage on schema mdm, audit to plat_app, editor;
     grant insert on audit.fired to plat_app;
-    grant usage on audit.fired_id_seq to plat_app;
+    alter table mdm.ddm_entity add line serial;
+    grant usage on audit.fired_id_seq, mdm.ddm_entity_line_seq to plat_app;
     grant select, update (attributes) on mdm.ddm_entity to editor;
     grant select on mdm.ddm_entity_type_attribute to editor;
     alter database mdm set search_path = archive"""
@@ -213,7 +214,7 @@ def test_each_change_of_a_function_is_a_decision(untouched):
 
 def test_file_does_not_deadlock_with_a_running_application(untouched, file):
     platform = untouched.copy("busy")
-    done, started = threading.Event(), threading.Barrier(5)
+    done, started = threading.Event(), threading.Barrier(6)
 
     def work(first, then):
         with platform.connect("plat_app") as conn:
@@ -225,6 +226,7 @@ def test_file_does_not_deadlock_with_a_running_application(untouched, file):
                     conn.execute(then)
 
     requests = [("mdm.ddm_entity", EDIT)] * 3 + [("mdm.aa_email_log", "update mdm.aa_email_log set subject = 'new'")]
+    requests.append(("nextval('mdm.ddm_entity_line_seq')", EDIT))
     with ThreadPoolExecutor(len(requests)) as pool:
         sessions = [pool.submit(work, *request) for request in requests]
         try:

@@ -1,4 +1,4 @@
--- Locks all these tables or none, and tries again until lock_timeout, so that it cannot deadlock with other sessions.
+-- Locks all these tables and sequences or none, and tries again until lock_timeout, so that it causes no deadlock.
 -- A blocked session looks for a deadlock after deadlock_timeout, and would find one if this were waiting for it then.
 -- So only the first lock, for which this holds no other, may take longer. Autovacuum needs that time to give way.
 create or replace function pg_temp.lock_tables(p_tables regclass[], p_mode text default 'access exclusive')
@@ -19,8 +19,12 @@ begin
     v_wait_ms := 1500;
     begin
       foreach v_table in array v_tables loop
-        perform set_config('lock_timeout', v_wait_ms::text, true);
-        execute concat('lock table ', v_table, ' in ', p_mode, ' mode', case v_wait_ms when 0 then ' nowait' end);
+        perform set_config('lock_timeout', greatest(1, v_wait_ms)::text, true);
+        execute coalesce(
+          -- LOCK refuses a sequence. This locks it, and changes nothing.
+          (select format('alter table %s owner to %s', v_table, c.relowner::regrole)
+            from pg_catalog.pg_class c where c.oid = v_table and c.relkind = 'S'),
+          concat('lock table ', v_table, ' in ', p_mode, ' mode', case v_wait_ms when 0 then ' nowait' end));
         v_wait_ms := greatest(0, 1000 * extract(epoch from v_started_at + c_patience - clock_timestamp()));
       end loop;
       perform set_config('lock_timeout', c_timeout, true);

@@ -16,9 +16,12 @@ UPLOAD_FUNCTIONS: Final = (
     "mdm.import_attributes, mdm.create_import, mdm.check_import, mdm.submit_import,\n"
     "  mdm.import_progress, mdm.import_rejects"
 )
+# A table's new owner also gets its sequences. They come last, because an insert takes them in that order.
 TABLES: Final = """pg_class
-  where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p') and pg_has_role(relowner, 'usage')"""
-LOCK_TABLES: Final = f"do $$ begin perform pg_temp.lock_tables(array(select oid from {TABLES})); end $$;"
+  where relnamespace = 'mdm'::regnamespace and relkind in ('r', 'p', 'S') and pg_has_role(relowner, 'usage')"""
+LOCK_TABLES: Final = f"""\
+do $$ begin perform pg_temp.lock_tables(array(select oid from {TABLES}
+  order by relkind = 'S')); end $$;"""
 
 
 def find_owner(conn: Connection, catalog: Catalog, contract: Contract) -> str:
