@@ -283,7 +283,7 @@ def test_platform_with_forced_tenant_policies_and_its_own_vectors_keeps_its_tena
         alter table webhook_subscription force row level security""",
     )
     file = File(platform)
-    assert len(file.listed("Open decisions")) == 10
+    assert len(file.listed("Open decisions")) == 11
     formula = "setweight(words(new.attributes), 'A')"
     file.decide(VECTOR_DECISION, "entity_vector_for_jobs", formula=formula)
     file.decide("Which addresses must get no mail?", "<table>", table="blocked_recipient", column="email")
@@ -326,7 +326,7 @@ def test_platform_with_binding_names_gets_the_rest_and_decides_what_cannot_be_in
     )
     file = File(platform)
     assert set(file.renames()) == {"aa_outbox_event", "job_status"}
-    assert len(file.listed("Open decisions")) == 13
+    assert len(file.listed("Open decisions")) == 14
     file.decide("Which column of aa_email_log is our recipient?", "rename mailbox")
     file.decide("row-level security hides rows of mdm.audit_trail from platform", "to platform using")
     file.decide("Which addresses must get no mail?", "^(?!.*<table>)")
@@ -558,6 +558,7 @@ def test_values_for_our_inserts_leave_the_applications_alone_and_each_changed_ru
         "aa_email_log.sent_at is NULL in some rows",
         "New rows of aa_import_row get the status pending",
         "ddm_attachment gets a mandatory tenant_id",
+        'Each "add column" here also widens select *',
     ):
         assert change in decisions
     assert "aa_email_log will refuse" not in decisions

@@ -63,6 +63,9 @@ def plan(dsn: Dsn) -> str:
         webhooks.feed_outbox(draft)
         roles.give_entities_an_owner(draft)
         roles.admit_application(draft)
+        if draft.has_step(" add column "):
+            note = 'Each "add column" here also widens select * and new.*. If a trigger or your code copies whole rows'
+            draft.ask(f"{note} into another table, as for a history, add the column there too.")
         if missing := [name for name in draft.contract.tables if name not in draft.catalog.tables]:
             draft.propose(note=f"We create these tables, and ignore such data under other names: {listed(missing)}.")
     return text.render(draft.steps, draft.owner, text_of(LOCKING), plain_sql())

@@ -30,7 +30,9 @@ def fill_column(draft: Draft, table: Table, column: Column) -> None:
     elif column.family == "S" and table.name == "ddm_entity":
         new, old = (f"{row}.attributes ->> {literal(column.name)}" for row in ("new", "old"))
         value = f"coalesce(nullif({new}, {old}), new.{column.sql}, new.entity_key)"
-        note = f"An import sets {where} to the attribute {column.name}. A new entity without it gets its key."
+        note = (
+            f"Imports copy an attribute called {column.name}, if the type has one, to {where}. Its default is the key."
+        )
         draft.propose(*_fill_by_trigger(draft, table, column.name, value, "attributes", IS_OUR_WRITE), note=note)
     elif column.family in NEUTRAL:
         _set_default(draft, table, column, f"{NEUTRAL[column.family]}::{column.type}", NEUTRAL[column.family])
