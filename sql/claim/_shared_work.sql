@@ -8,29 +8,39 @@
 -- An empty claim reports that job like any other that waits for a rate, so the worker comes in time, and --drain waits.
 -- If one worker can do nothing until then, as under its own limit, the payload also has its worker_id.
 
--- Calls the work_function of these kinds for these tenants (NULL = all), and returns whether all calls succeeded.
+-- Calls a kind's work_function for these tenants (NULL = all), and returns whether it succeeded.
 -- A failure must not stop the claims of other kinds, nor may the locks on a kind's tables hold them up.
-create or replace function mdm._call_work_functions(p_kinds text[], p_tenant_ids uuid[])
+create or replace function mdm._call_work_function(p_function text, p_tenant_ids uuid[])
 returns boolean
 language plpgsql
 set lock_timeout = '50ms'
 as $$
+begin
+  execute format('select %s($1)', mdm._find_hook(p_function, 'uuid[]', 'int')) using p_tenant_ids;
+  return true;
+exception
+  when others then
+    raise warning '% failed: %', p_function, sqlerrm using errcode = sqlstate;
+    return false;
+end
+$$;
+
+-- Calls the work_function of these kinds for these tenants (NULL = all), and returns whether all calls succeeded.
+-- It has no lock timeout of its own, because an upgrade may hold the table of kinds.
+create or replace function mdm._call_work_functions(p_kinds text[], p_tenant_ids uuid[])
+returns boolean
+language plpgsql
+as $$
 declare
   v_function text;
-  v_has_failed boolean := false;
+  v_has_succeeded boolean := true;
 begin
   for v_function in
     select k.work_function from mdm.aa_job_kind k where k.job_kind = any (p_kinds) and k.work_function is not null
   loop
-    begin
-      execute format('select %s($1)', mdm._find_hook(v_function, 'uuid[]', 'int')) using p_tenant_ids;
-    exception
-      when others then
-        raise warning '% failed: %', v_function, sqlerrm using errcode = sqlstate;
-        v_has_failed := true;
-    end;
+    v_has_succeeded := mdm._call_work_function(v_function, p_tenant_ids) and v_has_succeeded;
   end loop;
-  return not v_has_failed;
+  return v_has_succeeded;
 end
 $$;
 

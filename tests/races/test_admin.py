@@ -202,6 +202,17 @@ def runners(conn: Connection) -> dict[str, list[str]]:
     return {row["runner_id"]: row["kinds"] for row in rows(conn, "select runner_id, kinds from mdm.aa_job_runner")}
 
 
+def test_announce_runner_outlasts_an_upgrade_of_the_kinds(conn, session, other):
+    runner = session()
+    other.execute("lock table mdm.aa_job_kind")
+    registration = background(announce, runner, "new", [KIND])
+    wait_until_blocked(conn, runner, registration)
+    other.execute("select pg_sleep(0.2)")  # longer than a work_function may wait for a lock
+    other.commit()
+    result(registration)
+    assert runners(conn) == {"new": [KIND]}
+
+
 def test_announce_runner_of_two_processes_waits_for_nobody(conn: Connection, session: Session) -> None:
     announce(conn, "expired", [KIND])
     conn.execute("update mdm.aa_job_runner set expires_at = '2000-01-01'")
