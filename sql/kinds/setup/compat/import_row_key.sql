@@ -32,8 +32,8 @@ begin
       -- The ALTER locks aa_import_row and then ddm_entity, and either may be busy. So the attempts vary. None lets
       -- another transaction become the victim of a deadlock, which it would look for after waiting one second.
       if random() < 0.5 then
-        -- Both waits together end within that second.
-        set local lock_timeout = '450ms';
+        -- Both waits together take half of that second, because a busy server adds delays of its own.
+        set local lock_timeout = '250ms';
       elsif has_table_privilege('mdm.ddm_entity', 'update') then
         call pg_temp.lock_table('mdm.ddm_entity');
       else
