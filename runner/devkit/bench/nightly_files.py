@@ -72,6 +72,8 @@ def nightly(bench: Bench, rows: int) -> None:
         name: partial(_second_night, bench, rows, load) for name, load in loads.items()
     }
     systems |= {loader.title: partial(load_second_night, bench, loader, COLUMNS, *files) for loader in loaders}
+    # The runner's start is timed, so let it compile its modules first. The peers do that in their first night.
+    _second_night(bench, CHANGED_EVERY, loads["import"])
     costs = bench.alternate(systems)
     of_peers = {loader.title: costs.pop(loader.title) for loader in loaders}
     if len({cost.checksum for runs in costs.values() for _, cost in runs}) > 1:
