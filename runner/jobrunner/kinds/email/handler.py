@@ -60,11 +60,10 @@ def _send_all(job: Job, ctx: Context, settings: SmtpSettings, tally: Tally) -> N
     may_reuse = True
     while tally.mails_left:
         answered_before = tally.answered
-        expected_mails = 1 if tally.may_have_bookmark else tally.mails_left  # it may have only one token
         try:
             with (
                 pool.slot(job.releases, ctx.logger.warning),
-                pool.session(settings, expected_mails, may_reuse=may_reuse, may_keep=keep_rule.may_keep) as loan,
+                pool.session(settings, may_reuse=may_reuse, may_keep=keep_rule.may_keep) as loan,
             ):
                 if not tally.answered:
                     ctx.give_way()  # the first call only tells the runner that the preparation is over

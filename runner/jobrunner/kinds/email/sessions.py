@@ -73,21 +73,16 @@ class SessionPool:
 
     @contextmanager
     def session(
-        self,
-        settings: SmtpSettings,
-        mails: int = 1,
-        *,
-        may_reuse: bool = True,
-        may_keep: Callable[[], bool] = lambda: False,
+        self, settings: SmtpSettings, *, may_reuse: bool = True, may_keep: Callable[[], bool] = lambda: False
     ) -> Iterator[Loan]:
-        """Lend a session that can still send `mails` messages, or a new one. Call it in a `slot`. Raises NoSession."""
-        kept = self._take_kept(lambda each: may_reuse and each.can_send(mails, settings))
+        """Lend a kept session, however few mails it has left, or a new one. Call it in a `slot`. Raises NoSession."""
+        kept = self._take_kept(lambda each: may_reuse and each.can_send(settings))
         session = kept or open_session(settings, self._pipelining)
         is_kept = False
 
         def hand_back() -> None:
             nonlocal is_kept
-            if not is_kept and session.can_send(1, settings) and may_keep():
+            if not is_kept and session.can_send(settings) and may_keep():
                 self._keep(session, may_keep)
                 is_kept = True
 

@@ -62,10 +62,10 @@ class SmtpSession:
         """How many more mails the session serves."""
         return self._max_mails - len(self._accepted)
 
-    def can_send(self, mails: int, settings: SmtpSettings) -> bool:
-        """Return whether another job may send `mails` messages. Servers slow down a session that has had errors."""
+    def can_send(self, settings: SmtpSettings) -> bool:
+        """Return whether another job may use the session. Servers slow down one that has had errors."""
         is_young = monotonic() - self._opened_at < REUSE_SECONDS
-        return is_young and mails <= self.mails_left and all(self._accepted) and settings == self._settings
+        return is_young and self.mails_left > 0 and all(self._accepted) and settings == self._settings
 
     def fits(self, mail: Mail) -> bool:
         """Return whether a mail is within the server's announced size. A larger one is never handed to it."""
