@@ -14,6 +14,7 @@ from jobrunner.kinds.bulk_import.table import Malformed, Objection, Row, error_c
 DIGIT: Final = re.compile(r"\d")
 # The unit m² is a usual key, and is stored as m2.
 SQUARE_OR_CUBIC: Final = re.compile(r"(?<![^\W\d])([kdcm]?m|ft|in|yd)[23]$")
+UNIT_CHARACTERS: Final = len(" km2")  # the most that SQUARE_OR_CUBIC looks at
 QUOTED_CHARACTERS: Final = 40
 REMEDY: Final = "enter only the value, in a plain font, or remove the row"
 
@@ -31,14 +32,14 @@ def rich_text(text: str, runs: Sequence[tuple[str, Element | None]]) -> RichText
     rich = RichText(text)
     rich.has_marked_digits = False
     rich.has_unformatted_digits = False
-    so_far = ""
+    ending = ""
     for part, font in runs:
-        so_far += part
+        ending = (ending + part)[-UNIT_CHARACTERS:]
         if not DIGIT.search(part):
             continue
         if font is None:
             rich.has_unformatted_digits = True
-        elif _is_struck_out(font) or (_is_raised(font) and not (len(part) == 1 and SQUARE_OR_CUBIC.search(so_far))):
+        elif _is_struck_out(font) or (_is_raised(font) and not (len(part) == 1 and SQUARE_OR_CUBIC.search(ending))):
             rich.has_marked_digits = True
     return rich
 

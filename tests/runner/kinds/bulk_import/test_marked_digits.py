@@ -1,6 +1,8 @@
 """A footnote mark or an old value that is struck out does not become part of a number or key."""
 
 import io
+from unittest.mock import Mock
+from xml.etree.ElementTree import fromstring
 
 import pytest
 from openpyxl import Workbook
@@ -11,6 +13,7 @@ from openpyxl.styles import Font
 from factories.cities import corrected_rejects, imported, register_cities, stored
 from factories.jobs import value
 from factories.uploads import add_attribute
+from jobrunner.kinds.bulk_import import marked_digits
 
 RAISED = InlineFont(vertAlign="superscript")
 STRUCK = InlineFont(strike=True)
@@ -61,6 +64,17 @@ def test_numbers_and_keys_with_marked_digits_are_rejected(conn):
     numbers = [marked("area_km2", text) for text in ("1202", "12099", "12099", "120")]
     assert imported(conn, content) == [*numbers, marked("code", "47111"), marked("code", "item2")]
     assert stored(conn, "code") == {}
+
+
+@pytest.mark.parametrize(("before", "is_marked"), [("5 km", False), ("5km", False), ("akm", True), ("item", True)])
+def test_only_the_end_of_a_long_cell_is_searched_for_a_unit(monkeypatch, before, is_marked):
+    raised = fromstring('<rPr><vertAlign val="superscript"/></rPr>')
+    runs = [(" m", None), ("2", raised)] * 1000 + [(before, None), ("2", raised)]
+    text = "".join(part for part, _ in runs)
+    pattern = Mock(wraps=marked_digits.SQUARE_OR_CUBIC)
+    monkeypatch.setattr(marked_digits, "SQUARE_OR_CUBIC", pattern)
+    assert marked_digits.rich_text(text, runs).has_marked_digits is is_marked
+    assert sum(len(call.args[0]) for call in pattern.search.call_args_list) < 2 * len(text)
 
 
 def test_other_formatting_is_ignored(conn):
