@@ -54,10 +54,14 @@ def test_further_row_that_repeats_a_value_is_rejected(conn, tenant, city, pictur
     assert uploads.entities(conn, tenant)["a"] == OLD
 
 
-def test_change_log_with_timestamps_may_clear_two_values(conn, tenant, city):
-    uploads.add_attribute(conn, city, "at", "datetime")
-    content = b"code,name,price,category,at\na,Saw,8,sale,2026-01-31 08:00\na,Saw,,,2026-01-31 09:00\n"
-    assert imported(conn, content)[-1] is None
+@pytest.mark.parametrize(
+    ("data_type", "first", "last"),
+    [("datetime", "2026-01-31 08:00", "2026-01-31 09:00"), ("date", "2026-01-30", "2026-01-31")],
+)
+def test_change_log_with_dates_may_clear_two_values(conn, tenant, city, data_type, first, last):
+    uploads.add_attribute(conn, city, "at", data_type)
+    content = f"code,name,price,category,at\na,Saw,8,sale,{first}\na,Saw,,,{last}\n"
+    assert imported(conn, content.encode())[-1] is None
     assert uploads.entities(conn, tenant)["a"]["price"] is None
 
 
