@@ -4,7 +4,7 @@
 -- has the reading of a stored one. Matching those keys would be wrong too, because 01 and 1 can be two things.
 
 -- Returns the number that a spreadsheet with this decimal mark makes of a cell, or NULL if it stays a text.
--- The other mark separates thousands, and Excel also drops it before more than three digits.
+-- The other mark separates thousands, and Excel also drops it before more than three digits. The code 5E003 is 5000.
 create or replace function mdm._spreadsheet_number(p_cell text, p_decimal_mark text)
 returns text
 language plpgsql
@@ -15,7 +15,7 @@ declare
   v_cell text := case p_decimal_mark when ',' then translate(p_cell, ',.', '.,') else p_cell end;
 begin
   return case
-    when length(v_cell) <= 1000 and v_cell ~ '^[+-]?[0-9]+(?:,[0-9]{3,})*(?:[.][0-9]+)?$'
+    when length(v_cell) <= 1000 and v_cell ~ '^[+-]?[0-9]+(?:,[0-9]{3,})*(?:[.][0-9]+)?(?:[eE][+-]?0*[0-9]{1,3})?$'
       then trim_scale(replace(v_cell, ',', '')::numeric)::text
   end;
 end
@@ -37,7 +37,7 @@ end
 $$;
 
 -- Returns whether a changed value is what a spreadsheet makes of the stored one.
-create or replace function mdm._is_misread(p_value jsonb, p_stored jsonb, p_list_separator text)
+create or replace function mdm._is_misread(p_value jsonb, p_stored jsonb, p_conversion text, p_list_separator text)
 returns boolean
 language plpgsql
 immutable
@@ -46,17 +46,19 @@ as $$
 declare
   v_cell text := mdm._as_cell(p_value, p_list_separator);
   v_stored text := mdm._as_cell(p_stored, p_list_separator);
+  v_number numeric;
 begin
   if jsonb_typeof(p_value) = 'number' then
     -- A number may lose its zeros, but its mark may not change its meaning. Both 1.25 and 1250 may have been written as
-    -- 1,250. Thousands are often grouped, so that also goes for 2000, whereas 2 is seldom written as 2,000.
-    return p_value <> '0' and p_value::numeric = case
-      when v_stored ~ '^-?[1-9][0-9]{3,5}$' then v_stored::numeric / 1000
-      when v_stored ~ '^-?[0-9]+[.](?:[0-9]*[1-9]0*|000)$' then mdm._spreadsheet_number(
-        regexp_replace(v_stored || '00', '([.][0-9]{3}(?:[0-9]*[1-9])?)0*$', E'\\1'), ',')::numeric
-    end;
+    -- 1,250, and both 2 and 2000 as 2,000. Only an integer is never written with a fraction.
+    v_number := case when length(v_stored) <= 1000 and v_stored ~ '^-?[0-9]+(?:[.][0-9]+)?$' then v_stored::numeric end;
+    return p_value <> '0' and p_value::numeric in (
+      v_number * 0.001,
+      case when p_conversion <> 'integer' then v_number * 1000 end,
+      -- A longer fraction loses its mark too.
+      case when scale(trim_scale(v_number)) > 3 then replace(trim_scale(v_number)::text, '.', '')::numeric end);
   end if;
-  return length(v_cell) < length(v_stored)
+  return replace(v_cell, ',', '.') <> replace(v_stored, ',', '.')
     and replace(v_cell, ',', '.') in (mdm._spreadsheet_number(v_stored, '.'), mdm._spreadsheet_number(v_stored, ','));
 end
 $$;
@@ -114,7 +116,16 @@ as $$
       cross join unnest(array['+' || s.rest[1], '+0' || s.rest[1], '+00' || s.rest[1], s.rest[1] || '.0',
         s.rest[1] || '.00', n.pieces[1] || g.grouped || coalesce(n.pieces[3], '')]) o (part)
       cross join unnest(array['.,', ',.']) m (marks)
-      where n.pieces is not null) p (part)
+      where n.pieces is not null
+      union
+      -- 5000 may have been 5E003 or 50E2.
+      select repeat('0', z.zeros) || left(w.digits, length(w.digits) - e.exponent) || 'e' || repeat('0', x.zeros)
+        || e.exponent
+      from substring(s.rest[1] from '^[0-9]+$') w (digits)
+      cross join length(substring(w.digits from '(?<=.)0*$')) f (zeros)
+      cross join generate_series(greatest(f.zeros - 2, 0), f.zeros) e (exponent)
+      cross join generate_series(0, least(e.exponent, 2)) z (zeros)
+      cross join generate_series(0, 2) x (zeros)) p (part)
     where s.rest <> '{}'
   )
   select s.key from spelled s where s.rest = '{}';
@@ -132,6 +143,18 @@ as $$
   from unnest(string_to_array(lower(p_key), '|'), string_to_array(lower(p_stored_key), '|')) p (part, stored);
 $$;
 
+-- Returns whether two keys differ in a part that both spell as a code with an E, as 0E01 and 0E02 do.
+-- A spreadsheet may read them alike, but it writes neither.
+create or replace function mdm._are_different_codes(p_key text, p_stored_key text)
+returns boolean
+language sql
+immutable
+parallel safe
+as $$
+  select bool_or(p.part <> p.stored and p.part ~ '^[0-9]+e-?[0-9]+$' and p.stored ~ '^[0-9]+e-?[0-9]+$')
+  from unnest(string_to_array(lower(p_key), '|'), string_to_array(lower(p_stored_key), '|')) p (part, stored);
+$$;
+
 -- Returns the new keys that a spreadsheet reads like a stored one, each with that key.
 -- p_stored_keys are the stored keys that the import has too, which therefore means two entities.
 -- A few new keys are looked up in their usual spellings, because no index has the readings. For more, it is cheaper to
@@ -145,9 +168,10 @@ as $$
 declare
   c_reads_per_lookup constant int := 10;
   c_spellings constant int := 25;  -- of a number, roughly
-  c_numeric_part constant text := '(?:^|[|])[+-]?[0-9]+(?:[.,][0-9]+)*(?=$|[|])';
+  c_numeric_part constant text := '(?:^|[|])[+-]?[0-9]+(?:[.,][0-9]+)*(?:[eE][+-]?[0-9]+)?(?=$|[|])';
   -- Any other key is read as it is written.
   c_respelled constant text[] := array['0%', '%|0%', '%-0%', '%+%', '%.%', '%,%'];
+  c_exponent constant text := '(?:^|[|])-?[0-9]+[eE]-?[0-9]+(?:$|[|])';
   v_keys text[];
   v_readings text[];
   v_lookups numeric;
@@ -188,12 +212,18 @@ begin
     from unnest(v_keys, v_readings) n (key, reading)
     full join (
       select o.key,
-        unnest(case when o.key like any (c_respelled) then mdm._read_key(o.key) else array[lower(o.key)] end)
+        unnest(case
+          when o.key like any (c_respelled) or (o.key like any ('{%e%, %E%}') and o.key ~ c_exponent)
+            then mdm._read_key(o.key)
+          else array[lower(o.key)]
+        end)
       from stored o) s (key, reading) on s.reading = n.reading
   )
   select p.new_key, min(p.stored_key)
   from pairs p
-  where case when p.new_key <> p.stored_key then not mdm._adds_final_zeros(p.new_key, p.stored_key) end
+  where case when p.new_key <> p.stored_key
+    then not (mdm._adds_final_zeros(p.new_key, p.stored_key) or mdm._are_different_codes(p.new_key, p.stored_key))
+  end
   group by p.new_key;
 end
 $$;

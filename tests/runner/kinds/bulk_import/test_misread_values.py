@@ -14,9 +14,10 @@ from factories.entities import make_type
 from factories.jobs import claim_one, make_tenant, value
 from handlers.context import run
 from jobrunner.kinds.bulk_import import ReadOptions, db, preview_file
+from jobrunner.kinds.bulk_import.export import export_rejects
 from jobrunner.kinds.bulk_import.handler import bulk_import
 
-TYPES = {"zip": "text", "weight": "number", "price": "money", "sizes": "multi_enum"}
+TYPES = {"zip": "text", "weight": "number", "price": "money", "sizes": "multi_enum", "stock": "integer"}
 # A column, the cell that is stored, and a later cell.
 MISREAD = [
     ("zip", "01067", "1067"),
@@ -42,6 +43,16 @@ MISREAD = [
     ("sizes", "1001,1002,1003", "100110021003"),
     ("sizes", "38,40", "38,4"),
     ("sizes", "007", "7"),
+    ("zip", "5E003", "5000"),
+    ("zip", "5E3", "5000"),
+    ("weight", "12,000", "12000"),
+    ("weight", "2", "2000"),
+    ("weight", "250", "0,25"),
+    ("weight", "1250000", "1250"),
+    ("weight", "1250,5", "1,2505"),
+    ("price", "1250,00", "1,25"),
+    ("price", "2,00", "2000"),
+    ("stock", "2000", "2"),
 ]
 CHANGED = [
     ("zip", "1067", "01067"),
@@ -52,21 +63,22 @@ CHANGED = [
     ("zip", "1.1", "1.10"),
     ("zip", "1,5", "1.5"),
     ("zip", "0A1", "A1"),
-    ("weight", "2", "2000"),
     ("weight", "9,0", "9"),
     ("weight", "1,25", "125"),
     ("weight", "1250", "12,5"),
     ("weight", "1250", "0"),
-    ("weight", "250", "0,25"),
-    ("weight", "1250000", "1250"),
-    ("weight", "1250,5", "1,2505"),
-    ("price", "1250,00", "1,25"),
     ("zip", "1250", "1,25"),
     ("price", "3,20", "3,2"),
-    ("price", "2,00", "2000"),
     ("sizes", "101,102", "101"),
     ("sizes", "1,2", "12"),
     ("sizes", "101102", "101,102"),
+    ("zip", "5000", "5E003"),
+    ("zip", "0E01", "0E02"),
+    ("weight", "2", "200"),
+    ("weight", "2", "2001"),
+    ("weight", "2", "-2000"),
+    ("weight", "2", "2000000"),
+    ("stock", "2", "2000"),
 ]
 OLD = b"code;zip;weight\na;01067;1,25\nb;01069;3,9\n"
 
@@ -88,7 +100,8 @@ def file(cases, which):
 def misread(attribute, old, new):
     return (
         f'{attribute} may be the stored value "{old}" as a spreadsheet misreads it, got "{new}": '
-        f"correct it, or if you mean the change, pass --accept-changes '{attribute}'"
+        f"to keep the stored values and import the other columns, pass --ignore '{attribute}'. "
+        f"Otherwise correct the cell, or to overwrite them, pass --accept-changes '{attribute}'"
     )
 
 
@@ -141,11 +154,42 @@ def test_advised_option_accepts_one_column_once(conn, dsn, tmp_path):
     rename = {"Tom's weight": "weight"}
     command = ["import", str(grams), "--tenant=Acme", "--type=city", "--key=code", "--rename=Tom's weight=weight"]
     _, out, _ = incli.run(dsn, *command, "--dry-run", "--json")
-    advice = json.loads(out)["errors"][0]["error"].partition("pass ")[2]
+    advice = json.loads(out)["errors"][0]["error"].rpartition("pass ")[2]
     assert incli.run(dsn, *command, *shlex.split(advice))[0] == 0
     run(bulk_import, conn, claim_one(conn, "bulk_import"))
     assert stored(conn, "weight") == {"a": "1250", "b": "3.9"}
     assert imported(conn, grams, rename=rename)[0] is None
+
+
+@pytest.mark.parametrize("source", ["nightly.csv", "rejects.csv"])
+@pytest.mark.parametrize("is_required", [True, False])
+@pytest.mark.parametrize("mode", [["--replace"], []])
+def test_first_advice_keeps_the_column_and_imports_the_rest(conn, dsn, tmp_path, mode, is_required, source):
+    conn.execute("update mdm.ddm_entity_type_attribute set required = %s where attribute_key = 'zip'", (is_required,))
+    imported(conn, OLD)
+    nightly = tmp_path / "nightly.csv"
+    nightly.write_text("code,Tom's zip,weight\na,1067,7\nb,1069,8\n")
+    options = ["--tenant=Acme", "--type=city", "--key=code", "--rename=Tom's zip=zip", *mode]
+    rejects = f"--rejects={tmp_path / 'rejects.csv'}"
+    _, out, _ = incli.run(dsn, "import", str(nightly), *options, "--dry-run", "--json", rejects)
+    advice = json.loads(out)["errors"][0]["error"].partition("pass ")[2].partition(". Otherwise")[0]
+    pasted = shlex.split(advice.removesuffix(" in place of --replace"))
+    assert incli.run(dsn, "import", str(tmp_path / source), *options, *pasted)[0] == 0
+    run(bulk_import, conn, claim_one(conn, "bulk_import"))
+    assert stored(conn, "zip") == {"a": '"01067"', "b": '"01069"'}
+    assert stored(conn, "weight") == {"a": "7", "b": "8"}
+
+
+def test_new_entities_get_a_required_column_if_only_the_rejects_ignore_it(conn, tmp_path):
+    conn.execute("update mdm.ddm_entity_type_attribute set required = true where attribute_key = 'zip'")
+    imported(conn, OLD)
+    nightly = b"code,zip,weight\na,1067,7\nc,80331,9\n"
+    assert imported(conn, nightly) == [misread("zip", "01067", "1067"), None]
+    [rejecting] = [one for one in db.list_imports(conn) if one.rows_rejected]
+    export_rejects(conn, rejecting, tmp_path / "rejects.csv")
+    assert imported(conn, tmp_path / "rejects.csv", ignore=["zip"]) == [None]
+    assert stored(conn, "zip") == {"a": '"01067"', "b": '"01069"', "c": '"80331"'}
+    assert stored(conn, "weight") == {"a": "7", "b": "3.9", "c": "9"}
 
 
 def test_preview_takes_the_option_and_notes_an_unknown_column(conn):

@@ -14,6 +14,7 @@ ADVICE = "spell both alike, or if it is another entity, import the rejects file 
 STORED = ["004711", "1.10", "2.0", "03.50", "00", "0.50", "0" * 17 + "8", "DE|01", "05|007", "X|6.10"]
 STORED += ["900", "0A1", "A01", "1.2.30", "7.10|X", "06.500|X", "4.0|X", "-05", "417", "+4930", "8.1", "9,50", "1,125"]
 STORED += ["2250", "+049", "+0043", "+6,5", "12.00|X", "13,00|X", "0,285", "3,250.50", "4.250,5"]
+STORED += ["5E003", "20e2", "03E04", "77E0", "X|6E2", "8000", "4E4|01"]
 # A new key, and the stored key that it is taken for.
 LOST = {"4711": "004711", "1.1": "1.10", "2": "2.0", "3.5": "03.50", "0": "00", "0.5": "0.50", "8": "0" * 17 + "8"}
 LOST |= {"DE|1": "DE|01", "5|7": "05|007", "X|6.1": "X|6.10", "7.1|X": "7.10|X", "6.5|X": "06.500|X"}
@@ -21,7 +22,10 @@ LOST |= {"04711": "004711", "00417": "417", "+417": "417", "4930": "+4930", "08.
 LOST |= {"de|001": "DE|01", "9,5": "9,50", "9.5": "9,50", "1125": "1,125", "2.250": "2250", "000": "00"}
 LOST |= {"49": "+049", "43": "+0043", "6.5": "+6,5", "12|X": "12.00|X", "13|X": "13,00|X", "285": "0,285"}
 LOST |= {"3250.5": "3,250.50", "4250,5": "4.250,5"}
+LOST |= {"5000": "5E003", "2000": "20e2", "30000": "03E04", "77": "77E0"}
+LOST |= {"X|600": "X|6E2", "8E3": "8000", "4E4|1": "4E4|01"}
 OTHERS = ["9", "90", "47110", "1.100", "8.10", "417.0", "7.100|X", "A1", "1.2.3", "FR|1", "7.1|Y", "5", "1", "81"]
+OTHERS += ["500", "5E004", "50E2", "5E3", "5F003", "40E3|01", "1E999", "1E99999"]
 
 
 @pytest.fixture(autouse=True)
@@ -93,6 +97,11 @@ def test_file_with_both_keys_means_two_entities(conn):
     imported(conn, b"code,name\n01,Old\n1.10,Old\n")
     assert imported(conn, b"code,name\n1,B\n01,A\n1.10,C\n1.1,D\n") == [None] * 4
     assert stored(conn, "name") == {"01": '"A"', "1": '"B"', "1.10": '"C"', "1.1": '"D"'}
+
+
+def test_codes_that_are_all_zero_to_a_spreadsheet_are_different_keys(conn):
+    imported(conn, b"code,name\n0E01,Old\n")
+    assert imported(conn, b"code,name\n0E02,New\n0E03,New\n") == [None, None]
 
 
 def test_part_of_a_key_has_lost_its_zeros(conn):
