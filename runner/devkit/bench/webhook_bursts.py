@@ -8,7 +8,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 import aiohttp
+from hosting import delay_proxy
 from kit import HERE, Bench
 from machine import precise_seconds
 from paces import connect
@@ -29,6 +30,7 @@ from jobrunner.kinds.outbox.webhook import signed
 TENANTS: Final = 200
 ENDPOINTS: Final = 300  # the tenants get them in turn
 ANSWER_SECONDS: Final = 0.2
+ROUND_TRIP_SECONDS: Final = 0.02  # of the distant database
 MAX_FILES: Final = 1024  # the usual limit of a service
 LIMIT: Final = "bare aiohttp"
 
@@ -81,15 +83,33 @@ def webhooks(bench: Bench) -> None:
             ours, limit = ([getattr(burst, field) for burst in results[system]] for system in (commit, LIMIT))
             bench.report("webhooks", name + measure, ours, unit, limit, LIMIT)
 
+    commits = ("", *bench.options.against)
+    afar = bench.alternate({each: partial(run, partial(_dispatch, bench, each, is_distant=True)) for each in commits})
+    for commit, bursts in afar.items():
+        measure = f"{commit}: " * bool(commit) + f"with the database {1000 * ROUND_TRIP_SECONDS:g} ms away"
+        rates, limit = ([burst.rate for burst in each] for each in (bursts, results[LIMIT]))
+        bench.report("webhooks", measure, rates, "posts/s", limit, LIMIT)
 
-def _dispatch(bench: Bench, commit: str, consumers: Consumers, certificate: Path, events: Sequence[int]) -> Burst:
+
+def _dispatch(
+    bench: Bench,
+    commit: str,
+    consumers: Consumers,
+    certificate: Path,
+    events: Sequence[int],
+    *,
+    is_distant: bool = False,
+) -> Burst:
     """Write the events in one statement, while a runner with the default settings waits for them."""
     posts = len(consumers.urls_for(events))
     environ = {**ALLOW_LOOPBACK, "JOBRUNNER_WEBHOOK_CA_FILE": str(certificate)}
     with (
         bench.database(commit) as dsn,
         connect(dsn) as conn,
-        bench.runner(dsn, kinds="outbox_dispatch", environ=environ, commit=commit) as runner,
+        delay_proxy(bench, ROUND_TRIP_SECONDS) if is_distant else nullcontext() as far,
+        bench.runner(
+            far.dsn(conn.info.dbname) if far else dsn, kinds="outbox_dispatch", environ=environ, commit=commit
+        ) as runner,
     ):
         resource.prlimit(runner.pid, resource.RLIMIT_NOFILE, (MAX_FILES, MAX_FILES))
         _add_endpoints(conn, consumers.urls)
