@@ -98,6 +98,7 @@ begin
           coalesce(mdm._key_limit(v_ended.tenant_id, v_ended.lock_key), mdm._tenant_limit(v_ended.tenant_id, v_kind)),
           v_ended.tenant_id);
       end if;
+      perform mdm._call_work_functions(array[v_kind], null);
       perform mdm._notify_runners(v_kind);
     end loop;
     perform mdm.write_audit('job_kind_changed', p_actor_principal_id, v_ended.tenant_id,

@@ -7,6 +7,7 @@
 -- When the work has to wait for a token, the kind enqueues a job for that time, with the payload {"waits_for": "rate"}.
 -- An empty claim reports that job like any other that waits for a rate, so the worker comes in time, and --drain waits.
 -- If one worker can do nothing until then, as under its own limit, the payload also has its worker_id.
+-- That job may be far off, and held work has none. So whatever changes a limit calls the work_function for all tenants.
 
 -- Calls a kind's work_function for these tenants (NULL = all), and returns whether it succeeded.
 -- A failure must not stop the claims of other kinds, nor may the locks on a kind's tables hold them up.

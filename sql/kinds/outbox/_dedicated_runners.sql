@@ -2,6 +2,8 @@
 
 -- Enqueues a job if these tenants (NULL = all) have due work and no due job, and returns 1 if it did.
 -- This is the kind's work_function.
+-- NULL comes from a new runner or a changed limit, and then any open work gets a job, which plans the next run anew.
+-- Work that is not due may have had no job under the old limit, and a job that is due or running may still see that.
 create or replace function mdm._enqueue_for_due_webhooks(p_tenant_ids uuid[])
 returns int
 language plpgsql
@@ -13,6 +15,13 @@ begin
     return 0;
   end if;
   perform mdm.require_visible_rows('{aa_outbox_event, aa_webhook_delivery, aa_webhook_endpoint}');
+  if p_tenant_ids is null then
+    if not mdm._has_work_except('{}') then
+      return 0;
+    end if;
+    perform mdm.enqueue_once('outbox_dispatch');
+    return 1;
+  end if;
   if mdm._has_new_events('infinity', p_tenant_ids) then
     return mdm._enqueue_dispatch_unless_due(p_tenant_ids)::int;
   end if;
@@ -27,7 +36,7 @@ begin
     return 0;
   end if;
   -- With this tenant, only a runner that can do the work gets the job.
-  return mdm._enqueue_dispatch_unless_due(case when p_tenant_ids is not null then array[v_tenant_id] end)::int;
+  return mdm._enqueue_dispatch_unless_due(array[v_tenant_id])::int;
 end
 $$;
 

@@ -39,6 +39,16 @@ def test_drain_posts_a_whole_backlog_and_never_exceeds_the_rate(dsn, conn, consu
     assert posts <= 2 + rate * (ended - began).total_seconds()
 
 
+def test_runner_continues_when_the_kinds_rate_is_removed(dsn, conn, consumer):
+    make_kind(conn, KIND, max_rate="1/h", burst=1)
+    make_events(conn, make_subscriber(conn, "acme", consumer.url()), 20)
+    is_idle = "select bool_and(status = 'done' or available_at > now() + '30 min') from mdm.aa_job"
+    with jobrunner(dsn, "--kinds", KIND, **ALLOW):
+        eventually(lambda: consumer.ids() and value(conn, is_idle))
+        make_kind(conn, KIND, max_rate=None, burst=None)
+        eventually(lambda: len(consumer.ids()) == 20)
+
+
 def test_runner_of_one_tenant_posts_its_events_as_they_come(dsn, conn, consumer):
     served = make_subscriber(conn, "served", consumer.url())
     other = make_subscriber(conn, "other", consumer.url("/other"))

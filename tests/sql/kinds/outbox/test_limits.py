@@ -2,10 +2,11 @@
 
 import json
 from collections import Counter
+from datetime import timedelta
 
 import pytest
 
-from factories.jobs import call, claim, claim_one, enqueue, finish, make_kind, rows, value
+from factories.jobs import call, claim, claim_one, cool_down, enqueue, finish, make_kind, rows, value
 from factories.outbox import (
     all_due,
     due_jobs,
@@ -92,6 +93,138 @@ def test_held_tenant_gets_no_post_until_the_hold_is_lifted(conn, name, setting):
     assert backlogs(conn) == {("held_deliveries", held): 3}
     limit_webhooks(conn, held, name, **{setting: None})
     assert dispatch(conn) == {str(held): 3}
+
+
+def change(conn, tenant, owner, settings):
+    if owner == "kind":
+        make_kind(conn, KIND, **settings)
+    elif owner == "shared limit":
+        call(conn, "set_shared_limit", name="egress", settings=settings)
+    else:
+        limit_webhooks(conn, tenant, KIND if owner == "tenant" else "egress", **settings)
+
+
+RATES = {"max_rate": "burst", "max_rate_per_tenant": "burst_per_tenant"}
+# Who has the limit, its settings, and those that lift it.
+LIFTS = [
+    *[
+        (owner, {rate: "1/h", burst: 1}, lifted)
+        for owner in ("kind", "shared limit")
+        for rate, burst in RATES.items()
+        for lifted in ({rate: None, burst: None}, {rate: "1/s"})
+    ],
+    *[
+        (owner, limit, lifted)
+        for owner in ("tenant", "tenant in shared limit")
+        for limit, lifted in (
+            ({"max_running": 0}, {"max_running": None}),
+            ({"max_running": 0}, {"max_running": 1}),
+            ({"rps": 0}, {"rps": None}),
+            ({"rps": 0}, {"rps": 1}),
+            ({"rps": SLOW, "burst": 1}, {"rps": None}),
+            ({"rps": SLOW, "burst": 1}, {"rps": 1}),
+        )
+    ],
+]
+
+
+@pytest.fixture
+def limited(conn):
+    """A tenant with a backlog, in a kind that has a shared limit."""
+    share(conn)
+    tenant = make_subscriber(conn, "acme")
+    make_events(conn, tenant, 30)
+    return tenant
+
+
+def assert_posting_continues(conn):
+    """A rate that was only raised may need a moment for its next token. Runners claim at least once a second."""
+    query = "select min(available_at) < clock_timestamp() + '4 s' from mdm.aa_job where status = 'pending'"
+    assert dispatch(conn) or value(conn, query)
+
+
+def test_every_rate_has_a_test_of_lifting_it(conn):
+    """The others limit jobs, which no post waits for, or lock keys, which these jobs do not have."""
+    share(conn)
+    [columns] = rows(conn, "select * from mdm.aa_job_shared_limit")
+    assert {each for each in columns if "rate" in each and "lock_key" not in each} == set(RATES)
+
+
+@pytest.mark.parametrize(("owner", "limit", "lifted"), LIFTS, ids=str)
+def test_lifting_a_limit_needs_no_maintenance(conn, limited, owner, limit, lifted):
+    change(conn, limited, owner, limit)
+    assert dispatch(conn).total() <= 1
+    change(conn, limited, owner, lifted)
+    assert_posting_continues(conn)
+
+
+def test_leaving_a_shared_limit_needs_no_maintenance(conn, limited):
+    limit_webhooks(conn, limited, "egress", max_running=0)
+    assert not dispatch(conn)
+    make_kind(conn, KIND, shared_limit=None)
+    assert dispatch(conn).total() == 30
+
+
+def test_ending_a_cool_down_of_the_shared_limit_needs_no_maintenance(conn, limited):
+    make_kind(conn, "crm", shared_limit="egress")
+    enqueue(conn, "crm")
+    cool_down(conn, claim_one(conn, "crm"), delay=timedelta(hours=1))
+    assert not dispatch(conn)
+    call(conn, "end_cool_down", name="egress")
+    assert dispatch(conn).total() == 30
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_resuming_the_kind_needs_no_maintenance(conn, limited, is_running):
+    jobs = claim(conn, KIND) if is_running else []
+    call(conn, "pause_kind", job_kind=KIND)
+    for job in jobs:
+        assert take(conn, job) == []
+        finish(conn, job)
+    assert not dispatch(conn)
+    call(conn, "resume_kind", job_kind=KIND)
+    assert dispatch(conn).total() == 30
+
+
+def test_enabling_the_kind_needs_no_maintenance(conn):
+    make_kind(conn, KIND, enabled=False)
+    make_events(conn, make_subscriber(conn, "acme"), 3)
+    make_kind(conn, KIND, enabled=True)
+    assert dispatch(conn).total() == 3
+
+
+def test_resuming_an_endpoint_needs_no_maintenance(conn, limited):
+    endpoint_id = value(conn, "update mdm.aa_webhook_endpoint set paused_until = 'infinity' returning id")
+    assert not dispatch(conn)
+    call(conn, "enable_webhook_endpoint", endpoint_id=endpoint_id)
+    assert dispatch(conn).total() == 30
+
+
+def test_lifting_a_hold_plans_a_retry_that_is_not_due_yet(conn, limited):
+    dispatch(conn, status=500, error="down")
+    limit_webhooks(conn, limited, max_running=0)
+    conn.execute("update mdm.aa_webhook_delivery set available_at = now() + '1 hour'")
+    conn.execute("update mdm.aa_job set available_at = now() where status = 'pending'")
+    dispatch(conn)
+    assert due_jobs(conn) == 0
+    limit_webhooks(conn, limited, max_running=None)
+    dispatch(conn)
+    assert due_jobs(conn) == 1
+
+
+def test_job_that_runs_before_a_lift_commits_is_not_the_last(conn, connect, limited):
+    limit_webhooks(conn, limited, rps=0)
+    operator = connect()
+    with operator.transaction():
+        limit_webhooks(operator, limited, rps=None)
+        assert not dispatch(conn)
+    assert dispatch(conn).total() == 30
+
+
+def test_changing_a_limit_enqueues_nothing_without_work(conn):
+    share(conn, max_rate="1/s")
+    make_subscriber(conn, "acme", rps=1)
+    assert due_jobs(conn) == 0
 
 
 def test_hold_stops_a_running_job_at_its_next_claim(conn):
