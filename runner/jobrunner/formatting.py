@@ -100,5 +100,5 @@ def pause_effect(kind: str, *, stops_jobs: bool) -> str:
     if not stops_jobs:
         return "Running jobs continue."
     if kind == "outbox_dispatch":
-        return "Running jobs stop after the webhooks that they have claimed. The rest follow when the pause ends."
+        return "Posting stops within about two seconds. The rest follow when the pause ends."
     return "Running jobs stop after their current chunk, and resume when the pause ends."

@@ -63,7 +63,8 @@ AIMED = {
     "'export', 'due', 100": "count_jobs",
     "'dlq'": "find_jobs",
     "null::uuid[]": "narrow_tenants",
-    "": "import_targets list_webhook_endpoints shown_endpoints job_tenants tenant_limits visible_tenants",
+    "": "import_targets list_webhook_endpoints list_webhook_holds shown_endpoints job_tenants tenant_limits "
+    "visible_tenants",
 }
 # The others need not tell Süd anything either: they serve the whole queue, or jobs of a sort that Süd has not.
 GENERAL = {

@@ -266,13 +266,13 @@ ACTIONS: Final[dict[str, Action]] = {
     "enable-endpoint": Action(
         "Enable",
         "enable_webhook_endpoint",
-        "Any pause ends. It gets its waiting deliveries at once, and new events.",
+        "The endpoint's own pause ends, and its waiting deliveries become due.",
         *ON_ENDPOINT,
     ),
     "replay-deliveries": Action(
         "Replay",
         "resend_deliveries",
-        "Dead deliveries are sent again. A disabled endpoint gets them once enabled.",
+        "Dead deliveries are queued again, with a new set of attempts.",
         *ON_ENDPOINT,
     ),
     "resend-delivery": Action(

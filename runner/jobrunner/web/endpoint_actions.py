@@ -19,8 +19,9 @@ def preview(login: Login, verb: str, fields: Fields) -> Preview:
         waiting = f"{endpoint.waiting:,}{' or more' if endpoint.waiting >= webhooks.COUNT_LIMIT else ''}"
         facts.append(("Waiting deliveries", waiting))
         is_paused = endpoint.state == "paused"
-        return Preview("this endpoint", is_paused, facts=facts, warnings=[PAUSED] if is_paused else [], inputs=inputs)
-    warnings = webhooks.replay_warnings(endpoint_id, login.ask)
+        warnings = [*([PAUSED] if is_paused else []), *webhooks.hold_warnings(endpoint.tenant_id, login.ask)]
+        return Preview("this endpoint", is_paused, facts=facts, warnings=warnings, inputs=inputs)
+    warnings = webhooks.delivery_warnings(endpoint_id, login.ask)
     if verb == "resend-delivery":
         return Preview("this delivery", facts=facts, warnings=warnings, inputs=inputs)
     dead = login.ask(webhooks.count_dead(endpoint_id, event_id))
@@ -35,14 +36,14 @@ def perform(login: Login, verb: str, fields: Fields, shown: Any) -> str:
         if not shown and webhooks.find_endpoint(endpoint_id, login.ask).state == "paused":
             cause = "Nothing was changed, because it was paused meanwhile. Confirm again to end that pause."
             raise Mistake({"": cause}, ["reason"])
-        return webhooks.describe_enabling(login.act(webhooks.enable_endpoint(endpoint_id, reason)))
+        changed = login.act(webhooks.enable_endpoint(endpoint_id, reason))
+        return webhooks.describe_enabling(changed, webhooks.delivery_warnings(endpoint_id, login.ask))
     if verb == "resend-delivery":
         resent = login.act(webhooks.resend_deliveries(endpoint_id, reason, event_id=event_id))
-        held = webhooks.hold_warnings(endpoint_id, login.ask) if resent.endpoint_enabled else []
-        return " ".join([webhooks.describe_resending(resent, event_id), *held])
+        return webhooks.describe_resending(resent, event_id, webhooks.delivery_warnings(endpoint_id, login.ask))
     dead = webhooks.Dead(*shown)
-    warnings = webhooks.replay_warnings(endpoint_id, login.ask)
     count = login.act(webhooks.replay_counted(endpoint_id, event_id, dead, reason))
+    warnings = webhooks.delivery_warnings(endpoint_id, login.ask)
     return " ".join([webhooks.describe_replay(count, endpoint_id, event_id, login.ask, dead.deliveries), *warnings])
 
 

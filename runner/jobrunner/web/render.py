@@ -7,6 +7,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse
 
 from jobrunner.db.queries.limits import format_rate
+from jobrunner.db.queries.webhooks import HOLDS
 from jobrunner.formatting import ago, duration, process, span, with_children
 from jobrunner.web import charts, formats, links
 from jobrunner.web.visit import exact_fields
@@ -58,4 +59,6 @@ _pages.filters |= {
     "without_recovery": formats.without_recovery,
     "without_task": formats.without_task,
 }
-_pages.globals.update(exact_fields=exact_fields, link=link, status_names=STATUS_NAMES, with_children=with_children)
+_pages.globals.update(
+    exact_fields=exact_fields, hold_texts=HOLDS, link=link, status_names=STATUS_NAMES, with_children=with_children
+)

@@ -30,6 +30,33 @@ begin
 end
 $$;
 
+-- Returns what stops all posts of a tenant until an operator acts or a pause ends, for each tenant that has an endpoint
+-- and that the login may see.
+create or replace function mdm._webhook_holds()
+returns table (tenant_id uuid, reason text)
+language plpgsql
+set jit = off
+as $$
+#variable_conflict use_column
+declare
+  c_bound constant uuid[] := mdm.bound_tenants();
+  c_tenant_ids constant uuid[] := array(
+    select distinct w.tenant_id::uuid
+    from mdm.aa_webhook_endpoint w
+    where c_bound is null or w.tenant_id = any (c_bound));
+begin
+  return query
+  select t.id, r.reason
+  from mdm.job_kind_settings('{outbox_dispatch}') s
+  cross join lateral (
+    values (s.paused, 'kind paused'), (not mdm._is_enabled('outbox_dispatch'), 'kind disabled')) r (applies, reason)
+  cross join unnest(c_tenant_ids) t (id)
+  where r.applies
+  union all
+  select t.tenant_id, 'tenant held' from mdm._webhook_tokens(c_tenant_ids) t where t.ready_at = 'infinity';
+end
+$$;
+
 -- Returns when the worker's own limit allows its next post, or NULL unless it has one.
 -- The worker says so for one transaction: see the comment on claim_webhooks.
 create or replace function mdm._webhook_cap_ready_at()
@@ -44,6 +71,9 @@ $$;
 --
 -- Normally the oldest come first. A limit for all tenants together would then go to the one with the longest backlog.
 -- So under such a limit the tenants take turns, in a random order because a claim may get a single token.
+--
+-- A worker hands back what it has claimed for a quick endpoint that turns slow, and those tokens are lost. So such an
+-- endpoint gets only as many as its rates regain in a second.
 create or replace function mdm._lock_allowed_deliveries(
   p_job_id bigint,
   p_limit int,
@@ -60,11 +90,12 @@ as $$
 declare
   c_takes_turns constant boolean := p_tokens ? 'kind' or mdm._webhook_cap_ready_at() is not null;
   c_limit constant int := least(p_limit, (p_tokens ->> 'kind')::int);
+  c_quick constant jsonb := nullif(current_setting('mdm.webhook_quick_endpoints', true), '')::jsonb;
 begin
   if p_tokens = '{}' and not c_takes_turns then
     return query
     select d.event_id, d.endpoint_id, null::uuid, row_number() over (order by d.available_at, d.event_id, d.endpoint_id)
-    from mdm._lock_due_deliveries(p_job_id, p_limit, p_per_endpoint, p_endpoint_ids, p_starts) d
+    from mdm._lock_due_deliveries(p_job_id, p_limit, p_per_endpoint, p_endpoint_ids, p_starts, c_quick, null) d
     order by 4
     limit p_limit;
     return;
@@ -88,7 +119,11 @@ begin
         array_agg(f.available_at) as times
       from (
         select l.*
-        from mdm._lock_due_deliveries(p_job_id, g.posts, p_per_endpoint, g.endpoint_ids, g.starts) l
+        from mdm._lock_due_deliveries(p_job_id, g.posts, p_per_endpoint, g.endpoint_ids, g.starts, c_quick, case
+          when g.posts <= p_per_endpoint then 0  -- too few to be worth reading the rates
+          when g.tenant_id is not null
+            then floor(least(mdm.get_token_rate('outbox_dispatch', g.tenant_id), 1000))::int
+        end) l
         order by l.available_at, l.event_id
         limit g.posts) f) d
     where d.event_ids is not null

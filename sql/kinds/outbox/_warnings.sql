@@ -48,13 +48,15 @@ end
 $$;
 
 -- Returns up to 100 warnings about failing, paused or disabled endpoints and dead deliveries, taking turns, and up to
--- 100 about held or paced tenants, the longest backlogs first. Returns none while the kind is paused.
+-- 100 about held or paced tenants, the longest backlogs first. While the kind is paused, nothing is retried or
+-- waits for a rate, so those two warnings are left out.
 -- The dispatch job succeeds whatever the endpoints answer, so their failures need warnings of their own.
 -- mdm.job_warnings finds this function by its name.
 create or replace function mdm._outbox_dispatch_warnings()
 returns table (name text, tenant_id uuid, amount bigint, value text, warning text)
 language sql
 as $$
+  with kind as materialized (select s.paused from mdm.job_kind_settings('{outbox_dispatch}') s)
   (select p.name, e.tenant_id, p.amount,
     -- Only the host, because the rest of a URL may hold a credential.
     format('%s of tenant %s: %s', substring(e.url from '://(?:[^/?#]*@)?([^/?#]*)'),
@@ -80,8 +82,7 @@ as $$
         'A webhook endpoint has dead deliveries. Fix the cause, then run "jobrunner webhooks replay %s".')
   ) p (applies, name, amount, facts, warning)
   where p.applies
-    and not exists (
-      select from mdm.aa_job_kind k where k.job_kind = 'outbox_dispatch' and k.paused_until > clock_timestamp())
+    and (p.name <> 'failing_endpoint' or not (select k.paused from kind k))
   order by row_number() over (partition by p.name order by e.endpoint_id), p.name
   limit 100)
   union all
@@ -93,8 +94,7 @@ as $$
       else 'The tenant''s webhooks wait for a rate. If they fall too far behind, raise it'
     end, ': see docs/built-in-jobs/webhooks.md#limit-or-hold-a-tenant.')
   from mdm._limited_backlogs() b
-  where not exists (
-    select from mdm.aa_job_kind k where k.job_kind = 'outbox_dispatch' and k.paused_until > clock_timestamp())
+  where b.is_held or not (select k.paused from kind k)
   order by b.is_held desc, b.deliveries desc, b.tenant_id
   limit 100);
 $$;

@@ -129,6 +129,16 @@ def postpone(conn: Connection, tenant_id: Any, function: str = "release_unstarte
     return job_id
 
 
+def test_job_under_a_rate_of_0_is_promised_no_time(conn: Connection) -> None:
+    tenant_id = make_tenant(conn)
+    job_id = postpone(conn, tenant_id)
+    for rps, is_held in ((1, False), (0, True)):
+        limit(conn, tenant_id, rps=rps)
+        [reason] = [each for each in call(conn, "explain_job", job_id=job_id) if each["reason"] == "not due"]
+        assert (reason["until"] is None) == is_held
+        assert ("its tenant's rate is 0" in reason["detail"]) == is_held
+
+
 @pytest.mark.parametrize("rps", [None, 5])
 def test_raising_a_rate_wakes_only_the_jobs_that_it_has_postponed(conn: Connection, rps: Any) -> None:
     ours, other = make_tenant(conn), make_tenant(conn)

@@ -1,6 +1,7 @@
 """The database calls of outbox_dispatch. They raise SQLSTATE MJ001 when the lease is lost."""
 
-from collections.abc import Sequence
+import json
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -37,13 +38,28 @@ class Posted(NamedTuple):
     error: str | None
     retry_after: float | None = None  # seconds
 
+    @property
+    def is_released(self) -> bool:
+        """Whether it goes back without a post."""
+        return self.status is None and self.error is None
 
-def claim_webhooks(conn: psycopg.Connection[Any], job: Job, limit: int, per_endpoint: int) -> list[Delivery]:
-    """Take up to `limit` due deliveries, so that the job has `per_endpoint` of each endpoint; none another job has."""
+
+class Room(NamedTuple):
+    """How many deliveries to claim, and how many of them the job may hold for one endpoint."""
+
+    limit: int = 0
+    per_endpoint: int = 0
+    quick: Mapping[str, int] = frozendict()  # the endpoints that may have more, as far as their rates allow
+
+
+def claim_webhooks(conn: psycopg.Connection[Any], job: Job, room: Room) -> list[Delivery]:
+    """Take due deliveries that no other job has."""
+    # One statement saves a round trip. The claim refers to the setting only so that it runs second.
     cursor = conn.cursor(row_factory=args_row(Delivery)).execute(
         """select event_id, endpoint_id, url, secret, webhook_id, body, details -> 'headers', details ->> 'error'
-           from mdm.claim_webhooks(%s, %s, %s, %s)""",
-        (job.id, job.lease_no, limit, per_endpoint),
+           from set_config('mdm.webhook_quick_endpoints', %s::text, true) s
+           cross join lateral mdm.claim_webhooks(%s, %s, case when s is not null then %s end, %s)""",
+        (json.dumps(dict(room.quick)), job.id, job.lease_no, room.limit, room.per_endpoint),
     )
     return cursor.fetchall()
 

@@ -39,7 +39,7 @@ def test_events_wait_while_a_410_has_disabled_the_endpoint(conn, tenant):
     assert give_up_after(conn, "79 hours") == 0
     assert [one["name"] for one in warnings(conn)] == ["disabled_endpoint"]
     call(conn, "pause_kind", job_kind="outbox_dispatch")
-    assert warnings(conn) == []
+    assert [one["name"] for one in warnings(conn)] == ["disabled_endpoint"]
     call(conn, "resume_kind", job_kind="outbox_dispatch")
     switch(conn, True)
     assert dispatch(conn) == events
