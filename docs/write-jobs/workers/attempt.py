@@ -2,14 +2,13 @@
 
 import json
 import logging
-import os
 import threading
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
 import psycopg
-from psycopg.rows import namedtuple_row
+from database import HandlerConnection, Transaction, connect
 
 CAUGHT_ERRORS = "jobrunner.caught_errors"  # a step that keeps the errors of other steps
 NEEDS_REPAIR = "jobrunner.needs_repair"  # a step that tells a stop for a repair from a death
@@ -44,16 +43,8 @@ class Waiting(BaseException):
     """Ends a run at a wait. `except Exception` does not catch it."""
 
 
-def connect(dsn: str = "", autocommit: bool = False) -> psycopg.Connection[Any]:
-    dsn = dsn or os.environ["JOBRUNNER_DSN"]
-    # A pooler may support neither prepared statements nor session settings.
-    db = psycopg.connect(dsn, autocommit=autocommit, row_factory=namedtuple_row, prepare_threshold=None)
-    db.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
-    return db
-
-
 class Attempt:
-    """Handlers use `db`, `stop`, `step`, `wait` and `progress`, from one thread at a time."""
+    """Handlers use `db`, `connect`, `stop`, `step`, `wait` and `progress`, from one thread at a time."""
 
     def __init__(self, job: Any, db: psycopg.Connection[Any]) -> None:
         self.job = job
@@ -67,14 +58,20 @@ class Attempt:
         self._waits: set[str] = set()
         self._open_steps = 0
         self._must_connect = False
+        self._transaction: Transaction | None = None  # once the handler has used the database
+        self._db: HandlerConnection | None = None
 
     @property
     def db(self) -> psycopg.Connection[Any]:
         """The job's transaction, which begins on first use. It commits with the step, or else with the completion."""
-        self._check()
-        if self._is_idle():
-            self._retry(lambda: self.connection.execute("set local idle_in_transaction_session_timeout = '15min'"))
-        return self.connection
+        transaction = self._begin()
+        if self._db is None or self._db.pgconn is not transaction.db.pgconn:
+            self._db = HandlerConnection(self._begin, self._refuse, is_shared=True)
+        return self._db
+
+    def connect(self) -> psycopg.Connection[Any]:
+        """Return another connection to the job's transaction, for an ORM. Its rollback spares the writes of `db`."""
+        return HandlerConnection(self._begin, self._refuse, is_shared=False)
 
     def step(self, name: str, work: Callable[[], Any]) -> Any:
         """Call `work` and save its value, unless an earlier run has. Raises StepFailed."""
@@ -101,7 +98,7 @@ class Attempt:
                 saved = self._commit("save_step_text", name, text)
             except Exception as error:
                 self._steps.remove(name)
-                had_transaction = not self._is_idle()
+                had_transaction = self._transaction is not None
                 self._rollback()
                 if had_transaction and self.connection.closed:
                     self._end = ConnectionError(f"step {name!r} has lost its connection: {describe(error)}")
@@ -131,6 +128,12 @@ class Attempt:
         """Show the job's progress. The next heartbeat saves it."""
         self.final_steps["progress"] = json.loads(encode({"done": done, "total": total, "note": note}))
 
+    def abort(self) -> None:
+        """Tell the handler to stop, end its query, and free its locks."""
+        self.stop.set()
+        if transaction := self._transaction:
+            transaction.interrupt()
+
     def run(self, handler: Callable[[Any, Attempt], Any]) -> None:
         try:
             try:
@@ -145,6 +148,9 @@ class Attempt:
                 self._finish(result)
         except BaseException as error:
             logging.exception("job %s failed", self.job.id)
+            if self.stop.is_set():  # the lease has ended, or the worker is about to release the job
+                self._rollback()
+                return
             retryable = bool(getattr(error, "retryable", True))
             try:
                 self.report("fail_job", describe(error), retryable)
@@ -186,14 +192,29 @@ class Attempt:
         if self._end is not None:
             raise self._end
         if self.stop.is_set():
-            raise RuntimeError("the job was cancelled, has timed out or has lost its lease")
+            raise RuntimeError("the job was cancelled, has timed out or must leave this worker")
+
+    def _refuse(self, reason: str) -> Exception:
+        self._end = PermanentError(reason)
+        return self._end
+
+    def _begin(self) -> Transaction:
+        if self._transaction is None:
+            self._check()
+            self._transaction = self._retry(lambda: Transaction(self.connection))
+        self._check()
+        return self._transaction
 
     def _end_reading(self) -> None:
         self._check()
-        if not self._is_idle():
+        if self._transaction:
             if self.connection.execute("select from pg_current_xact_id_if_assigned() x where x is not null").rowcount:
                 raise PermanentError("a later run would repeat a write before a step or wait: put it in a step")
+            if self._db and self._db._num_transactions:
+                raise self._refuse("end each transaction() before a step or wait")
+            self._transaction.unlock()
             self.connection.commit()
+            self._transaction = None
 
     def _commit(self, function: str, *arguments: Any, is_final: bool = False) -> Any:
         """Call a function, or run a query, with the job's ID and lease number. Commit, and return its value."""
@@ -207,8 +228,10 @@ class Attempt:
             self.connection.commit()
             return value
 
-        if self._is_idle():
+        if self._transaction is None:
             return self._retry(send)
+        self._transaction.unlock()
+        self._transaction = None
         try:
             return send()  # only once, because nobody can send the handler's writes again
         except psycopg.Error as error:
@@ -216,7 +239,7 @@ class Attempt:
                 self._end = error
             raise
 
-    def _retry(self, send: Callable[[], Any]) -> Any:
+    def _retry[Value](self, send: Callable[[], Value]) -> Value:
         """Wait out an outage. The lease makes each call safe to repeat."""
         while True:
             try:
@@ -231,11 +254,10 @@ class Attempt:
                     raise
                 logging.warning("job %s: trying again after %s", self.job.id, error)
 
-    def _is_idle(self) -> bool:
-        """A connection that broke under the handler is not idle: its writes are lost, so the run must fail."""
-        return self._must_connect or self.connection.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
-
     def _rollback(self) -> None:
+        if self._transaction:
+            self._transaction.forget()
+        self._transaction = None
         try:
             self.connection.rollback()
         except psycopg.Error:
@@ -257,7 +279,12 @@ def encode(value: Any) -> str:
     return text
 
 
-def describe(error: BaseException) -> str:
-    """Return an error's text, without what PostgreSQL cannot store."""
-    text = str(error) if isinstance(error, StepFailed) else f"{type(error).__name__}: {error}"
-    return text.replace("\0", "").encode(errors="replace").decode()
+def describe(error: BaseException, depth: int = 5) -> str:
+    """Return an error's text, without what PostgreSQL cannot store. Its causes come first: a long text is cut off."""
+    if isinstance(error, StepFailed):
+        return str(error)
+    text = f"{type(error).__name__}: {error}".replace("\0", "").encode(errors="replace").decode()
+    cause = error.__cause__ if error.__suppress_context__ else error.__context__
+    if isinstance(error, BaseExceptionGroup):
+        cause = error.exceptions[0]
+    return f"{describe(cause, depth - 1)}\nwhich caused {text}" if cause and depth else text

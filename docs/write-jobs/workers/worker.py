@@ -5,18 +5,22 @@ import logging
 import os
 import signal
 import socket
+import sys
 import threading
+import time
 import uuid
 from collections.abc import Callable
 from typing import Any
 
 import psycopg
-from attempt import SAVE_STEPS, Attempt, connect
+from attempt import SAVE_STEPS, Attempt
+from database import connect
 
 from handlers import HANDLERS
 
 WORKER_ID = f"{socket.gethostname()}/{os.getpid()}/{uuid.uuid4()}"
 SLOTS = 4
+GRACE_SECONDS = 25  # keep it 5 seconds below the time after which your platform kills the process
 running: dict[int, Attempt] = {}  # by lease number
 stopping, stopped = threading.Event(), threading.Event()
 listening, claim_now, beat_now = threading.Event(), threading.Event(), threading.Event()
@@ -54,18 +58,22 @@ def run(attempt: Attempt) -> None:
         raise
     running[attempt.job.lease_no] = attempt
     try:
-        attempt.run(HANDLERS[attempt.job.job_kind])
+        if stopping.is_set():
+            attempt.report("release_job")
+        else:
+            attempt.run(HANDLERS[attempt.job.job_kind])
     finally:
-        del running[attempt.job.lease_no]
+        running.pop(attempt.job.lease_no, None)
 
 
 def heartbeat(db: psycopg.Connection[Any], kinds: tuple[str, ...] = tuple(HANDLERS)) -> None:
     attempts = running.copy()
     job_ids = [each.job.id for each in attempts.values()]
-    arguments = [WORKER_ID, list(kinds), job_ids, list(attempts), json.dumps({"notify": listening.is_set()})]
+    options = {"notify": listening.is_set(), "free": SLOTS - len(attempts)}
+    arguments = [WORKER_ID, list(kinds), job_ids, list(attempts), json.dumps(options)]
     [[answer]] = db.execute("call mdm.heartbeat(%s, %s, %s, %s, %s)", arguments)
     for lease_no in answer["stop"]:
-        attempts[int(lease_no)].stop.set()
+        attempts[int(lease_no)].abort()
     if answer["due"]:
         claim_now.set()
     for lease_no, attempt in attempts.items():
@@ -113,20 +121,40 @@ def start(task: Callable[[], None], until: threading.Event) -> threading.Thread:
     return thread
 
 
+def join(threads: list[threading.Thread], seconds: float, gives_up: Callable[[], bool] = lambda: False) -> None:
+    deadline = time.monotonic() + seconds
+    while any(each.is_alive() for each in threads) and time.monotonic() < deadline and not gives_up():
+        time.sleep(0.1)
+
+
 def main() -> None:
-    for number in signal.SIGINT, signal.SIGTERM:
-        signal.signal(number, lambda *_: stopping.set())
     with connect(autocommit=True) as db:
         heartbeat(db)
+    signals = []
+    for number in signal.SIGINT, signal.SIGTERM:
+        signal.signal(number, lambda number, _: signals.append(number))
     # Two for heartbeats, so that one goes on while the other does slow maintenance.
     helpers = [start(task, stopped) for task in (keep_alive, keep_alive, listen)]
-    for thread in [start(work, stopping) for _ in range(SLOTS)]:
-        thread.join()
+    slots = [start(work, stopping) for _ in range(SLOTS)]
+
+    join(slots, float("inf"), lambda: bool(signals))
+    stopping.set()
+    logging.warning("stopping: running jobs have %s seconds, or until a second signal", GRACE_SECONDS)
+    join(slots, GRACE_SECONDS, lambda: len(signals) > 1)
+    threading.Timer(4.5, os._exit, [1]).start()  # if the database does not answer
     stopped.set()
-    for thread in helpers:
-        thread.join()
+    unfinished = running.copy()
+    for attempt in unfinished.values():
+        attempt.abort()
+    join(slots + helpers, 2)  # lets handlers clean up
     with connect(autocommit=True) as db:
+        with db.transaction():  # gives their attempts back
+            job_ids = [each.job.id for each in unfinished.values()]
+            db.execute("select mdm.release_jobs(%s, %s)", [job_ids, list(unfinished)])
+        running.clear()
         heartbeat(db, kinds=())  # signs off
+    sys.stdout.flush()
+    os._exit(0)  # a handler that goes on, or a thread that it has started, would keep the process alive
 
 
 if __name__ == "__main__":

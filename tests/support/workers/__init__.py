@@ -1,6 +1,5 @@
 """Runs the two sample workers and the runner. Each has the same handlers in this folder."""
 
-import os
 import shutil
 import subprocess
 import sys
@@ -14,29 +13,48 @@ from servers.cluster import ROOT, missing
 
 HERE = Path(__file__).parent
 GUIDE = ROOT / "docs" / "write-jobs" / "custom-workers.md"
+PACKAGES = ("pg", "drizzle-orm", "kysely", "typescript", "@types/node", "@types/pg")
 PG_NAMES = {"PGHOST": "host", "PGPORT": "port", "PGDATABASE": "dbname", "PGUSER": "user"}
 
 
-def install_node_postgres(folder):
+def install_packages(folder):
+    """Install the latest node-postgres, ORMs and compiler."""
     if not shutil.which("npm"):
         missing("node", "there is no npm")
-    options = ["--silent", "--no-audit", "--no-fund", "--prefer-offline"]
-    subprocess.run(["npm", "install", *options, "--prefix", folder, "pg@8"], check=True)
+    options = ["--silent", "--no-audit", "--no-fund", "--prefer-offline", "--omit=peer"]
+    subprocess.run(["npm", "install", *options, "--prefix", folder, *PACKAGES], check=True)
     return folder / "node_modules"
+
+
+def make_package(folder, modules):
+    """Make the folder a package of ES modules, which do not look in NODE_PATH."""
+    (folder / "package.json").write_text('{"type": "module"}')
+    if not (folder / "node_modules").exists():
+        (folder / "node_modules").symlink_to(modules)
+
+
+def check_types(folder):
+    """Return what the compiler finds in the folder, with the strict settings of `tsc --init`."""
+    options = ["--strict", "--noUncheckedIndexedAccess", "--exactOptionalPropertyTypes", "--verbatimModuleSyntax"]
+    options += ["--module", "nodenext", "--target", "esnext", "--types", "node", "--skipLibCheck"]
+    options += ["--noEmit", "--allowImportingTsExtensions", "--erasableSyntaxOnly"]
+    command = [folder / "node_modules/.bin/tsc", *options, *folder.glob("*.ts")]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True)
+    return done.stdout + done.stderr or done.returncode or ""
 
 
 def save_examples(folder):
     """Copy the sample workers, and save each block of the guide that begins with its file name."""
     shutil.copytree(GUIDE.with_name("workers"), folder, dirs_exist_ok=True)
     for block in blocks(GUIDE):
-        if block.language in ("python", "javascript"):
+        if block.language in ("python", "typescript") and block.lines[0].endswith((".py", ".ts")):
             (folder / block.lines[0].split()[1]).write_text(block.text)
 
 
 def use_test_handlers(folder):
     shutil.copy(HERE / "for_python.py", folder / "handlers.py")
     shutil.copy(HERE / "outside.py", folder)
-    shutil.copy(HERE / "for_node.js", folder / "handlers.js")
+    shutil.copy(HERE / "for_node.ts", folder / "handlers.ts")
 
 
 def start_worker(name, dsn, folder, modules):
@@ -48,4 +66,5 @@ def start_worker(name, dsn, folder, modules):
     where = conninfo_to_dict(dsn)
     environ |= {variable: str(where[key]) for variable, key in PG_NAMES.items()}
     environ["PGOPTIONS"] = str(where.get("options", ""))
-    return Command(dsn, str(folder / "worker.js"), program="node", NODE_PATH=os.fspath(modules), **environ)
+    make_package(folder, modules)
+    return Command(dsn, str(folder / "worker.ts"), program="node", **environ)

@@ -2,9 +2,12 @@
 
 import os
 import time
+from contextlib import contextmanager
 from pathlib import Path
 
 from outside import act_outside
+lazy import psycopg
+lazy import sqlalchemy.orm
 
 BUSY = Path(os.environ["WORKER_FOLDER"], "busy")
 
@@ -54,37 +57,66 @@ def gated(job, attempt):
         time.sleep(0.05)  # polls for the test
 
 
+@contextmanager
+def transaction(attempt, library, level):
+    """Yield a function that runs a query in a transaction, as that library's users would."""
+    if library.startswith("sqlalchemy"):
+        creator = attempt.connect if library == "sqlalchemy" else lambda: attempt.db
+        engine = sqlalchemy.create_engine("postgresql+psycopg://", creator=creator, isolation_level=level)
+        with sqlalchemy.orm.Session(engine) as session, session.begin():
+            yield lambda query: session.execute(sqlalchemy.text(query))
+        return
+    db = attempt.db
+    if level:
+        db.isolation_level = psycopg.IsolationLevel[level.upper().replace(" ", "_")]
+    if library == "psycopg":
+        with db.transaction():
+            yield db.execute
+    else:
+        db.commit()  # as on any connection, a rollback goes back to the last commit
+        with db:  # calls commit() or rollback(), and close()
+            yield db.execute
+
+
 def script(job, attempt):
     """Follow the actions in the payload; scripts.py describes them."""
 
-    def follow(actions):
+    def direct(query):
+        attempt.db.execute(query)
+
+    def follow(actions, run):
         value = None
         for action in actions:
-            value = act(*action)
+            value = act(run, *action)
         return value
 
-    def act(verb, *arguments):
+    def act(run, verb, *arguments):
         match verb, *arguments:
             case "write", text:
-                write(job, attempt, text)
+                run(f"insert into public.effect values ({job.id}, '{text}')")
             case "sql", query:
-                attempt.db.execute(query)
+                run(query)
+            case "transaction", actions, level:
+                with transaction(attempt, job.payload["library"], level) as inside:
+                    follow(actions, inside)
+            case "direct", actions:
+                return follow(actions, direct)
             case "step", name, actions:
-                return attempt.step(name, lambda: follow(actions))
+                return attempt.step(name, lambda: follow(actions, run))
             case "wait", name, item, timeout:
                 return attempt.wait(name, [item], timeout)[0].get("result")
             case "try", actions, otherwise:
                 try:
-                    return follow(actions)
+                    return follow(actions, run)
                 except Exception:
-                    return follow(otherwise)
+                    return follow(otherwise, run)
             case "progress", done:
                 attempt.progress(done, 3)
             case _:
                 return act_outside(job.id, attempt.stop.is_set, verb, *arguments)
         return None
 
-    return follow(job.payload["actions"])
+    return follow(job.payload["actions"], direct)
 
 
 HANDLERS = {each.__name__: each for each in (echo, flaky, late, stubborn, workflow, gated, script)}

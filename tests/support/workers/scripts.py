@@ -2,7 +2,8 @@
 
 An action is a verb with its arguments. `write` and `sql` use the job's transaction, and `try` catches any error.
 `note`, `pause` and `raise once` add their text to a file, as an outside effect. A pause ends when the test or a stop
-signal says so. The value of the last action is the result. NUL in a text stands for that character.
+signal says so, and `hang` never ends. `transaction` uses the library that the payload names, and `direct` bypasses it.
+The value of the last action is the result. NUL in a text stands for that character.
 """
 
 from dataclasses import dataclass, field
@@ -36,6 +37,10 @@ def child(*actions):
 
 def catch(action, *otherwise):
     return ["try", [action], otherwise]
+
+
+def transaction(*actions, level=None):
+    return ["transaction", actions, level]
 
 
 SLEEP = wait("sleep", {"sleep": "0s"})
@@ -99,6 +104,44 @@ OUTCOMES = {
         [step("a", write("a")), catch(step("a", write("b")), write("c"))], "dlq", writes=["a"]
     ),
     "progress is no step": Script([step("progress")], "dlq"),
+}
+
+# Only for the samples, with each library.
+TRANSACTIONS = {
+    "a retry does not repeat it": Script(
+        [transaction(write("a")), ["raise once", "down"]], writes=["a"], notes=["down"] * 2, attempts=2
+    ),
+    "a dead job leaves nothing": Script([transaction(write("a")), ["raise", "down"]], "dlq", attempts=2),
+    "its rollback spares the other writes": Script(
+        [write("a"), transaction(write("b")), catch(transaction(write("lost"), BAD_SQL)), write("c")],
+        writes=["a", "b", "c"],
+    ),
+    "one that only reads spares them too": Script([write("a"), transaction(["sql", "select 1"])], writes=["a"]),
+    "it commits with its step": Script(
+        [step("a", transaction(write("a"))), step("b", transaction(write("b")), ["raise once", "b"]), SLEEP],
+        writes=["a", "b"],
+        notes=["b", "b"],
+    ),
+    "its rollback spares its step": Script(
+        [step("a", write("a"), catch(transaction(write("lost"), ["raise", "no"])), write("b"))], writes=["a", "b"]
+    ),
+    "one inside another rolls back alone": Script(
+        [transaction(write("a"), catch(transaction(write("lost"), BAD_SQL)), transaction(write("b")), write("c"))],
+        writes=["a", "b", "c"],
+    ),
+    "a swallowed error inside it fails the attempt": Script(
+        [transaction(write("lost"), catch(BAD_SQL))], "dlq", attempts=2
+    ),
+    "read committed is accepted": Script([transaction(write("a"), level="read committed")], writes=["a"]),
+    "serializable is refused": Script(
+        [catch(transaction(write("a"), ["note", "written"], level="serializable"), write("b"))], "dlq"
+    ),
+    "a commit in a query is refused": Script([write("a"), catch(["sql", "select 1; commit"], write("b"))], "dlq"),
+    "a rollback in a query is refused": Script([write("a"), catch(["sql", "select 1; rollback"], write("b"))], "dlq"),
+    "a commit without a begin is refused": Script([write("a"), ["sql", "commit"]], "dlq"),
+    "a chained rollback does not lose a write": Script(
+        [write("a"), ["sql", "rollback and chain"], write("b")], "dlq", attempts=2
+    ),
 }
 
 # The test cancels each when it has paused. The handler then goes on as if its work were complete.
