@@ -25,11 +25,18 @@ DATABASE_ROUND_TRIP_SECONDS: Final = 0.001
 TEXT: Final = "Dear reader, here is what has happened in May.\n" * 40
 LIMIT: Final = "smtplib on kept connections"
 OURS: Final = "jobrunner"
+LIST_RECIPIENTS: Final = 100
+LIST_JOBS: Final = 100  # at least. With more lists than workers, they give way to each other
 LIMIT_SETTINGS: Final = ("max_running", "max_running_per_tenant")
 NEWSLETTER: Final = """
     select count(mdm.enqueue_email(t.id, jsonb_build_object(
       'to', jsonb_build_array(n || '@example.org'), 'subject', 'News', 'text', %s::text,
       'unsubscribe_url', 'https://example.org/unsubscribe/' || n)))
+    from mdm.aa_tenant t, generate_series(1, %s) n
+"""
+LISTS: Final = """
+    select count(mdm.send_email(
+      t.id, array(select format('%%s.%%s@example.org', n, r) from generate_series(1, %s) r), 'News', %s))
     from mdm.aa_tenant t, generate_series(1, %s) n
 """
 
@@ -46,20 +53,25 @@ class Sent(NamedTuple):
 
 
 def mail(bench: Bench) -> None:
-    """Let each sender take its turn, with few workers and with many. With few, runners also work under limits."""
+    """Let each sender take its turn, with few workers and with many.
+
+    With few, runners also work under limits, and on mails that each have a long list of recipients.
+    """
     seconds = 60 * (bench.options.minutes or (0.02 if bench.quick else 0.2))
     folder = bench.server.base / "mail"
     _make_certificates(folder)
     senders: dict[str, Sender] = {LIMIT: partial(_client, bench, [sys.executable, str(DRIVERS / "bare_smtplib.py")])}
     if is_usable(bench, NODEMAILER):
         senders[NODEMAILER.name] = partial(_client, bench, [interpreter(NODEMAILER), str(DRIVERS / NODEMAILER.driver)])
-    limited: dict[str, Sender] = {}
+    variants: dict[str, Sender] = {}
     for commit in (*bench.options.against, ""):
-        senders[commit or OURS] = partial(_runner, bench, commit, seconds, None)
+        runner = partial(_runner, bench, commit, seconds)
+        senders[commit or OURS] = runner
         for setting in LIMIT_SETTINGS:
-            limited[f"{commit or OURS} under {setting}"] = partial(_runner, bench, commit, seconds, setting)
+            variants[f"{commit or OURS} under {setting}"] = partial(runner, limit_setting=setting)
+        variants[f"{commit or OURS} with lists of {LIST_RECIPIENTS}"] = partial(runner, has_lists=True)
     for workers in WORKERS:
-        chosen = senders | limited if workers == min(WORKERS) else senders
+        chosen = senders | variants if workers == min(WORKERS) else senders
         turns = {name: partial(_measure, sender, workers, seconds, folder) for name, sender in chosen.items()}
         results = bench.alternate(turns)
         rates = {name: [run.per_second for run in runs] for name, runs in results.items()}
@@ -117,14 +129,25 @@ def _client(
 
 @contextmanager
 def _runner(
-    bench: Bench, commit: str, seconds: float, limit_setting: str | None, workers: int, environ: Mapping[str, str]
+    bench: Bench,
+    commit: str,
+    seconds: float,
+    workers: int,
+    environ: Mapping[str, str],
+    *,
+    limit_setting: str | None = None,
+    has_lists: bool = False,
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Start a runner on more mails than the server could accept in the time. A limit equals its workers."""
     with bench.database(commit) as dsn, connect(dsn) as conn, delay_proxy(bench, DATABASE_ROUND_TRIP_SECONDS) as proxy:
         conn.execute("select mdm.create_tenant(gen_random_uuid(), 'Acme')")
         if limit_setting:
             conn.execute("select mdm.set_job_kind('email_send', %s)", [json.dumps({limit_setting: workers})])
-        conn.execute(NEWSLETTER, (TEXT, workers * (int(seconds / ACCEPT_SECONDS) + 5)))
+        mails = workers * (int(seconds / ACCEPT_SECONDS) + 5)
+        if has_lists:
+            conn.execute(LISTS, (LIST_RECIPIENTS, TEXT, LIST_JOBS + mails // LIST_RECIPIENTS))
+        else:
+            conn.execute(NEWSLETTER, (TEXT, mails))
         settle(conn)
         distant = proxy.dsn(conn.info.dbname)
         with bench.runner(
