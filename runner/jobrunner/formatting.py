@@ -97,6 +97,8 @@ def with_children(verb: str, children: int) -> str:
 
 def pause_effect(kind: str, *, stops_jobs: bool) -> str:
     """Say what a pause does to the running jobs of its kind."""
+    if kind == "email_send":
+        return "Running jobs stop before their next recipient, and resume when the pause ends."
     if not stops_jobs:
         return "Running jobs continue."
     if kind == "outbox_dispatch":

@@ -1,7 +1,8 @@
 -- Returns a job that gives way to the queue, by the rules in _giving_way.sql. Writes aa_job and aa_job_step.
 
--- Returns a running job to the queue as one that gives way. Without a delay (NULL), it is due at once.
-create or replace function mdm._yield_job(p_job_id bigint, p_lease_no bigint, p_delay interval)
+-- Returns a running job to the queue as one that gives way. Without a delay (NULL), it is due at once. With
+-- p_keeps_place, it is due no later than it was before its claim.
+create or replace function mdm._yield_job(p_job_id bigint, p_lease_no bigint, p_delay interval, p_keeps_place boolean)
 returns void
 language plpgsql
 set enable_seqscan = off
@@ -32,7 +33,8 @@ begin
     where j.id = any (v_moving_ids)
       and (j.status = 'pending') is true  -- IS TRUE keeps the planner to the primary key
     for no key update skip locked);
-  v_due_at := mdm._due_time_after_yield(p_job_id, v_moving_ids);
+  v_due_at := least(mdm._due_time_after_yield(p_job_id, v_moving_ids),
+    case when p_keeps_place then coalesce(v_job.due_at, v_job.available_at) end);
   update mdm.aa_job j
   set available_at = greatest(j.available_at, v_due_at + c_tick),  -- a parked job stays parked
     due_at = case when j.due_at is not null then greatest(j.due_at, v_due_at + c_tick) end

@@ -10,17 +10,17 @@ set jit = off
 as $$
 declare
   c_ids constant bigint[] := array[p_job_id];
-  v_lock_nos int[];
+  v_has_buckets boolean;
 begin
   perform mdm.require_isolation();
   perform mdm._require_lease(p_job_id, p_lease_no);
-  select array_agg(mdm._lock_no_of_bucket(b.of_limit, b.scope, b.tenant_id))
-  into v_lock_nos
-  from mdm._buckets_of_jobs(c_ids) b;
-  if v_lock_nos is null then
+  if mdm._is_paused_or_held(p_job_id) then
+    return false;
+  end if;
+  v_has_buckets := mdm._lock_buckets_of_job(p_job_id);
+  if not v_has_buckets then
     return null;
   end if;
-  perform mdm._lock_buckets(v_lock_nos);
   if exists (
     select from mdm._buckets_of_jobs(c_ids) b where (mdm._bucket(b.of_limit, b.scope, b.tenant_id)).o_available = 0)
   then
@@ -32,6 +32,8 @@ end
 $$;
 
 comment on function mdm.take_token(bigint, bigint) is
-  'Takes one more token of a running job''s rates, for a further call to its provider. Returns true, or NULL if the '
-  'job has no rate. After false, call yield_job: the next claim brings a token. Commit soon, because it locks the '
-  'limits. Errors: MJ001 the lease is lost; MJ005 the isolation level is above READ COMMITTED.';
+  'Takes one more token of a running job''s rates, for a further call to its provider. It is for a job that has saved '
+  'its earlier calls; any other uses request_token. Returns true, or NULL if the job has no rate. Returns false if a '
+  'token is missing, the kind is paused, or a concurrency limit of 0 holds the job. Then call yield_job_for_token: the '
+  'next claim brings a token. Call it once in a transaction, and commit soon, because it locks the limits. Errors: '
+  'MJ001 the lease is lost; MJ005 the isolation level is above READ COMMITTED.';

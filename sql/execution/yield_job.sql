@@ -8,7 +8,7 @@ set search_path = pg_catalog, pg_temp
 as $$
 begin
   perform mdm.require_isolation();
-  perform mdm._yield_job(p_job_id, p_lease_no, null);
+  perform mdm._yield_job(p_job_id, p_lease_no, null, p_keeps_place => false);
 end
 $$;
 

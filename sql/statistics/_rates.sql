@@ -33,7 +33,7 @@ declare
   v_bucket record := mdm._bucket(p_limit, p_scope, p_tenant_id);
 begin
   return (v_bucket.o_available <= coalesce(v_rate.o_burst, 0) / 4
-    or (v_bucket.o_spare = 0 and clock_timestamp() < v_bucket.o_tokens_at + interval '1 second'
+    or (v_bucket.o_spare <= 0 and clock_timestamp() < v_bucket.o_tokens_at + interval '1 second'
       + make_interval(secs => greatest(1 - v_bucket.o_tokens, 0) / nullif(v_rate.o_per_second, 0)))) is true;
 end
 $$;

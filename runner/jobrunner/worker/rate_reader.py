@@ -13,9 +13,11 @@ import psycopg
 from jobrunner.db.queries.process import get_limit_times, rate_limits
 from jobrunner.db.session import Session
 from jobrunner.logs import event
+from jobrunner.worker.leases import Leases
 from jobrunner.worker.local_rates import Key, LocalRates
 
 CHECK_SECONDS: Final = 2.0  # a claimed job may wait another second for a worker, so a new rate holds within three
+RUNNING_CHECK_SECONDS: Final = 1.0  # while a running job takes tokens
 
 
 class RateReader:
@@ -27,6 +29,8 @@ class RateReader:
         self._limits = limits
         self._lock = threading.Lock()
         self._times: str | None = None  # the rates in use are at least as new as this answer of get_limit_times
+        self._running_times: str | None = None  # the same for `follow_running`, so that `follow` still reports a change
+        self._running_check_at = -inf
         self._read_at = -inf
         self._problems: dict[Key, str] = {}
 
@@ -58,3 +62,14 @@ class RateReader:
                 self._times = times
                 return True
         return False
+
+    def follow_running(self, session: Session, leases: Leases) -> None:
+        """Follow changes for the sake of tenants' running jobs that take tokens, because there may be no claim."""
+        if monotonic() < self._running_check_at:
+            return
+        if any(lease.makes_further_calls and lease.row.tenant_id for lease in leases.held):
+            self._running_check_at = monotonic() + RUNNING_CHECK_SECONDS
+            times = session.run(get_limit_times(kinds=self._kinds))
+            if times not in (self._times, self._running_times):
+                self.read(session)
+                self._running_times = times

@@ -67,9 +67,12 @@ def test_async_handler_takes_tokens_in_a_thread(conn, dsn):
     calls = []
 
     async def handler(job, ctx):
-        for number in range(5):
+        async def make(number):
             await asyncio.to_thread(ctx.take_token)
             calls.append(number)
+
+        for number in range(5):
+            await ctx.step(f"call {number}", partial(make, number))
 
     drain(dsn, {KIND: handler}, mode=Mode.ONCE)
     assert calls == [0, 1]

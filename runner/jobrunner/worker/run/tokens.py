@@ -4,23 +4,27 @@ import threading
 from collections.abc import Callable
 from math import inf
 from time import monotonic
-from typing import Final
+from typing import Any, Final
 
 from jobrunner.context import Grant, LocalTokens
-from jobrunner.errors import GaveWay
+from jobrunner.db.call import Call
+from jobrunner.db.queries.worker import request_token, take_token
+from jobrunner.errors import GaveWay, NoToken
 from jobrunner.worker.leases import Lease
-from jobrunner.worker.local_rates import LocalRates
+from jobrunner.worker.local_rates import HORIZON_SECONDS, LocalRates
 
-RECHECK_SECONDS: Final = 2.0  # a job without a rate in the database asks this often whether it has got one
+# A job that has no rate in the database, or waits for a token, asks this often whether its limits have changed.
+RECHECK_SECONDS: Final = 1.0
 
 
 class RunTokens(LocalTokens):
-    """Serves one run of one job. `take_stored` calls mdm.take_token."""
+    """Serves one run of one job. `query` runs a call on its session."""
 
-    def __init__(self, lease: Lease, rates: LocalRates, take_stored: Callable[[], bool | None]) -> None:
+    def __init__(self, lease: Lease, rates: LocalRates, query: Callable[[Call[Any]], Any]) -> None:
+        self._lease = lease
         self._row = lease.row
         self._rates = rates
-        self._take_stored = take_stored
+        self._query = query
         self._lock = threading.RLock()
         # What the job's start has paid, and no unit has used yet. A job that gave way resumes without a local token.
         self._has_stored_token = True
@@ -28,6 +32,48 @@ class RunTokens(LocalTokens):
         self._ask_at = -inf if lease.start_by < inf else lease.started_at + RECHECK_SECONDS
 
     def take(self, count: int) -> Grant:
+        granted, seconds = self._take_local(count)
+        return Grant(granted, min(seconds, HORIZON_SECONDS))
+
+    def refund(self, count: int) -> None:
+        if count > 0 and self._rates.apply_to([self._row]):
+            self._rates.put_back(self._row.tenant_id, self._row.job_kind, count)
+
+    def pay_or_give_way(self) -> None:
+        """Take a token of every rate, or none. Raises GaveWay if one is missing, or the job is paused or held."""
+        row = self._row
+        with self._lock:
+            self._lease.awaits_token = False
+            if self._local_tokens:
+                self._local_tokens -= 1
+            elif self._rates.apply_to([row]):
+                [delay_seconds] = self._rates.take_all([(row.tenant_id, row.job_kind, row.priority)])
+                if delay_seconds is not None:
+                    raise GaveWay(delay_seconds)
+            is_paid = self._pay_stored(take_token) is not False
+        if not is_paid:
+            self.refund(1)
+            raise NoToken  # without a delay, because no claim returns the job before it has a token
+
+    def pay_or_keep_next(self) -> float:
+        """Take a token of every rate and return 0, or none and return the seconds to wait: infinity at a rate of 0.
+
+        No new job gets the token that this one waits for.
+        """
+        lease = self._lease
+        with self._lock:
+            lease.makes_further_calls = True
+            granted, seconds = self._take_local(1)
+            if granted:
+                seconds = self._pay_stored(request_token) or 0.0
+                if seconds:
+                    self.refund(1)
+            lease.awaits_token = seconds > 0
+            if seconds:
+                lease.first_waited_at = min(lease.first_waited_at, monotonic())
+        return seconds
+
+    def _take_local(self, count: int) -> Grant:
         if not self._rates.apply_to([self._row]):
             return Grant(count, 0.0)
         with self._lock:
@@ -36,35 +82,15 @@ class RunTokens(LocalTokens):
         grant = self._rates.take_up_to(self._row.tenant_id, self._row.job_kind, count - prepaid)
         return Grant(prepaid + grant.granted, grant.wait_seconds)
 
-    def refund(self, count: int) -> None:
-        if count > 0 and self._rates.apply_to([self._row]):
-            self._rates.put_back(self._row.tenant_id, self._row.job_kind, count)
-
-    def pay_for_unit(self) -> None:
-        """Take a token of every rate, or none. Raises GaveWay if one is missing."""
-        with self._lock:
-            self._pay_local()
-            is_paid = self._pay_stored()
-        if not is_paid:
-            self.refund(1)
-            raise GaveWay  # without a delay, because no claim returns the job before it has a token
-
-    def _pay_local(self) -> None:
-        row = self._row
-        if self._local_tokens:
-            self._local_tokens -= 1
-        elif self._rates.apply_to([row]):
-            [delay_seconds] = self._rates.take_all([(row.tenant_id, row.job_kind, row.priority)])
-            if delay_seconds is not None:
-                raise GaveWay(delay_seconds)
-
-    def _pay_stored(self) -> bool:
+    def _pay_stored[T](self, function: Callable[[int, int], Call[T | None]]) -> T | None:
+        """Return the database's answer, or None if the call needs no further token."""
         if self._has_stored_token:
             self._has_stored_token = False
-            return True
+            return None
+        self._lease.makes_further_calls = True
         if monotonic() < self._ask_at:
-            return True
-        is_paid = self._take_stored()
-        if is_paid is None:
+            return None
+        answer: T | None = self._query(function(*self._lease.key))
+        if answer is None:
             self._ask_at = monotonic() + RECHECK_SECONDS
-        return is_paid is not False
+        return answer

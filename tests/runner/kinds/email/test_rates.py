@@ -1,16 +1,20 @@
 """Each message that email_send hands to the server costs a token of every rate, and of the cap."""
 
+from time import sleep
+
 import pytest
 
 from devkit.demo.postbox import postbox
 from factories.jobs import call, enqueue, job, make_due, make_kind, make_tenant, rows, statuses, value
 from factories.limits import pass_time, share_limit
 from factories.mail_jobs import states
+from jobrunner.db.queries.worker import take_token
 from jobrunner.kinds.email.handler import email_send
 from jobrunner.worker import rate_reader
 from jobrunner.worker.background import heartbeat
 from jobrunner.worker.config import Mode
 from jobrunner.worker.local_rates import Cap
+from jobrunner.worker.run import tokens
 from runnerkit import drain, eventually, serving
 
 KIND = "email_send"
@@ -163,3 +167,59 @@ def test_raising_or_removing_a_rate_wakes_a_half_sent_mail(conn, dsn, box, monke
         call(conn, "set_tenant_limit", tenant_id=tenant, job_kind=KIND, settings={"rps": rps})
         eventually(lambda: statuses(conn) == {"done": 1})
     assert box.addressees == HUNDRED[:3]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("where", ["max_rate", "max_rate_per_tenant"])
+def test_further_recipients_go_before_the_tenants_later_mails(conn, dsn, box, where):
+    tenant, _ = limit(conn, where, 10, burst=1)
+    enqueue_mail(conn, tenant, HUNDRED[:6])
+    for address in HUNDRED[6:12]:
+        enqueue_mail(conn, tenant, [address])
+    enqueue_mail(conn, make_tenant(conn), ["other@example.org"])
+    drain(dsn, HANDLERS)
+    assert [address for address in box.addressees if address in HUNDRED] == HUNDRED[:12]
+    assert box.addressees.index("other@example.org") < box.addressees.index(HUNDRED[5])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stop", ["hold", "pause", "rate of 0", "tenant's rate", "kind's rate"])
+def test_running_mail_begins_no_recipient_two_seconds_after_it_is_stopped(conn, dsn, connect, box, stop):
+    tenant = make_tenant(conn)
+    operator = connect()
+
+    def set_stopped(is_stopped):
+        settings = {"hold": {"max_running": 0}, "rate of 0": {"rps": 0}, "tenant's rate": {"rps": 0.001, "burst": 1}}
+        if stop == "pause":
+            call(operator, "pause_kind" if is_stopped else "resume_kind", job_kind=KIND)
+        elif stop == "kind's rate":
+            call(operator, "set_job_kind", job_kind=KIND, settings={"max_rate": "1/h" if is_stopped else None})
+        else:
+            values = settings[stop] if is_stopped else dict.fromkeys(settings[stop])
+            call(operator, "set_tenant_limit", tenant_id=tenant, job_kind=KIND, settings=values)
+
+    def answer_slowly(address):
+        if address == HUNDRED[2]:
+            set_stopped(True)
+            sleep(2)
+
+    box.on_rcpt = answer_slowly
+    job_id = enqueue_mail(conn, tenant, HUNDRED[:10])
+    with serving(dsn, HANDLERS):
+        eventually(lambda: value(conn, "select releases > 0 or status = 'done' from mdm.aa_job where id = %s", job_id))
+        assert box.addressees == HUNDRED[: 4 if stop.endswith("'s rate") else 3]  # a new rate has a burst of one
+        set_stopped(False)
+        eventually(lambda: statuses(conn) == {"done": 1})
+    assert box.addressees == HUNDRED[:10]
+
+
+def test_mail_to_one_recipient_asks_for_no_token(conn, dsn, box, monkeypatch):
+    monkeypatch.setattr(tokens, "RECHECK_SECONDS", 0)
+    asked = []
+    monkeypatch.setattr(tokens, "take_token", lambda *key: asked.append(key[0]) or take_token(*key))
+    tenant = make_tenant(conn)
+    enqueue_mail(conn, tenant, HUNDRED[:1])
+    to_two = enqueue_mail(conn, tenant, HUNDRED[1:3])
+    drain(dsn, HANDLERS)
+    assert box.addressees == HUNDRED[:3]
+    assert asked == [to_two]
