@@ -168,8 +168,11 @@ def test_leaving_a_shared_limit_needs_no_maintenance(conn, limited):
 def test_ending_a_cool_down_of_the_shared_limit_needs_no_maintenance(conn, limited):
     make_kind(conn, "crm", shared_limit="egress")
     enqueue(conn, "crm")
+    job = claim_one(conn, KIND)
     cool_down(conn, claim_one(conn, "crm"), delay=timedelta(hours=1))
-    assert not dispatch(conn)
+    assert take(conn, job) == []
+    next_run(conn, job)
+    finish(conn, job)
     call(conn, "end_cool_down", name="egress")
     assert dispatch(conn).total() == 30
 
