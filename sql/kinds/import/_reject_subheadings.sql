@@ -24,7 +24,7 @@ begin
     select unnest(v_marked)
     except
     select m.row_no
-    from mdm._match_spellings(p_import, p_import.entity_type_id, null) m
+    from mdm._match_spellings(p_import, p_import.entity_type_id, null, null) m
     except
     select r.row_no
     from mdm.aa_import_row r

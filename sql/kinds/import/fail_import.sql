@@ -18,6 +18,7 @@ begin
     completed_at = clock_timestamp()
   where i.id = v_import.id
     and i.status <> 'done';
+  perform mdm._forget_plain_columns(v_import.id);
 end
 $$;
 

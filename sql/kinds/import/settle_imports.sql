@@ -35,15 +35,19 @@ begin
   if p_job_ids is null then
     v_ids := array(select i.id from mdm.aa_import i where i.id = any (v_ids) for no key update skip locked);
   end if;
-  update mdm.aa_import i
-  set status = 'failed',
-    error = mdm.cut_bytes(mdm._describe_abandonment(i, (v_last_jobs ->> i.id::text)::bigint), 8192),
-    -- NULL: this pass has not started, so a replay starts it
-    rows_total = case when i.status = 'running' then i.rows_total end,
-    completed_at = clock_timestamp()
-  where i.id = any (v_ids)
-    and i.status in ('pending', 'running');
-  get diagnostics v_count = row_count;
+  with failed as (
+    update mdm.aa_import i
+    set status = 'failed',
+      error = mdm.cut_bytes(mdm._describe_abandonment(i, (v_last_jobs ->> i.id::text)::bigint), 8192),
+      -- NULL: this pass has not started, so a replay starts it
+      rows_total = case when i.status = 'running' then i.rows_total end,
+      completed_at = clock_timestamp()
+    where i.id = any (v_ids)
+      and i.status in ('pending', 'running')
+    returning i.id
+  )
+  select array_agg(f.id), count(*) into v_ids, v_count from failed f;
+  perform mdm._forget_plain_columns(f.id) from unnest(v_ids) f (id);
 
   -- The platform's own policies may hide other tenants' imports from a bound login.
   if p_job_ids is null and mdm.bound_tenants() is null then
