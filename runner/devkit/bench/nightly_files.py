@@ -1,8 +1,11 @@
-"""The workload nightly: a wide file is imported again with few changes, beside COPY and one upsert."""
+"""The workloads nightly and first-night: a wide file is imported with few changes, or for the first time."""
 
 import csv
 import io
+import os
 import random
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
@@ -13,13 +16,11 @@ from typing import Any, Final
 from cities import register
 from entity_costs import Cost, Scope, cpu_seconds, measuring
 from import_peers import LOADERS, load_second_night
-from kit import Bench
+from kit import HERE, Bench
 from machine import precise_seconds
 from paces import connect, follow
 from queues import is_usable
 from tables import Connection, number_of
-
-from jobrunner.kinds.bulk_import import import_file
 
 TYPE: Final = "article"
 KEY: Final = "number"
@@ -37,6 +38,7 @@ PARTS: Final = ("screw", "nut", "washer", "anchor", "clamp", "bracket", "valve",
 TRAITS: Final = ("galvanised", "stainless", "hardened", "painted", "insulated", "reinforced", "flexible", "polished")
 USES: Final = ("for indoors and outdoors", "resists oil and acids", "fits without tools", "comes in a box", "reusable")
 CHANGED_EVERY: Final = 50  # rows
+UPSERT_TITLE: Final = "COPY and one upsert"
 UPSERT: Final = """
     insert into mdm.ddm_entity (tenant_id, entity_type_id, entity_key, attributes)
     select %(tenant)s, %(type)s, s.entity_key, s.attributes
@@ -46,6 +48,17 @@ UPSERT: Final = """
     where e.attributes is distinct from s.attributes
     on conflict (tenant_id, entity_type_id, entity_key) do update
     set attributes = excluded.attributes, updated_at = clock_timestamp()
+"""
+# A program of its own, so that an earlier commit can read the file. It prints its own CPU seconds, and its backend's.
+CLIENT: Final = f"""
+import io, sys, time, psycopg
+from machine import precise_seconds
+from jobrunner.kinds.bulk_import import import_file
+file = io.BytesIO(sys.stdin.buffer.read())
+with psycopg.connect(sys.argv[1], autocommit=True) as conn:
+    client, database = time.process_time(), precise_seconds(conn.info.backend_pid)
+    import_file(conn, file, tenant=sys.argv[2], entity_type="{TYPE}", key="{KEY}")
+    print(time.process_time() - client, precise_seconds(conn.info.backend_pid) - database)
 """
 IS_DONE: Final = "select count(*) from mdm.aa_import where status = 'done'"
 # Like jsonb's equality, its hash takes 12.0 for the 12 that an import stores.
@@ -63,29 +76,32 @@ class Cpu:
 Load = Callable[[str, Connection, Scope, bytes], Cpu]
 
 
-def nightly(bench: Bench, rows: int) -> None:
-    """Take turns with plain SQL, and report the medians of the second night."""
-    loads: dict[str, Load] = {"import": partial(_import, bench), "upsert": _upsert}
-    loaders = [loader for loader in LOADERS if is_usable(bench, loader.peer)]
+def nightly(bench: Bench, rows: int, *, is_first: bool) -> None:
+    """Take turns with plain SQL and the commits of --against, and report the medians of the first or second night."""
+    loaders = [loader for loader in LOADERS if not is_first and is_usable(bench, loader.peer)]
     files = [_file(rows, has_changes=has_changes) for has_changes in (False, True)] if loaders else []
+    night = partial(_night, bench, rows, is_first=is_first)
     systems: dict[str, Callable[[], Any]] = {
-        name: partial(_second_night, bench, rows, load) for name, load in loads.items()
+        commit or "import": partial(night, partial(_import, bench, commit), commit)
+        for commit in ("", *bench.options.against)
     }
+    systems[UPSERT_TITLE] = partial(night, _upsert, "")
     systems |= {loader.title: partial(load_second_night, bench, loader, COLUMNS, *files) for loader in loaders}
     # The runner's start is timed, so let it compile its modules first. The peers do that in their first night.
-    _second_night(bench, CHANGED_EVERY, loads["import"])
+    for commit in ("", *bench.options.against):
+        _night(bench, CHANGED_EVERY, partial(_import, bench, commit), commit, is_first=is_first)
     costs = bench.alternate(systems)
     of_peers = {loader.title: costs.pop(loader.title) for loader in loaders}
     if len({cost.checksum for runs in costs.values() for _, cost in runs}) > 1:
         raise SystemExit("bench: the import and plain SQL have stored different entities")
-    measure = f"{rows:,} articles again, {1 / CHANGED_EVERY:.0%} changed"
-    limit = "COPY and one upsert"
+    measure = f"{rows:,} new articles" if is_first else f"{rows:,} articles again, {1 / CHANGED_EVERY:.0%} changed"
     total = {name: [cpu.database + cpu.programs for cpu, _ in runs] for name, runs in costs.items()}
     database = {name: [cpu.database for cpu, _ in runs] for name, runs in costs.items()}
     wal = {name: [cost.wal_bytes / rows / 1000 for _, cost in runs] for name, runs in costs.items()}
-    bench.report("platform", f"{measure}: all CPU", total["import"], "s", total["upsert"], limit)
-    bench.report("platform", f"{measure}: database CPU", database["import"], "s", database["upsert"], limit)
-    bench.report("platform", f"{measure}: WAL", wal["import"], "kB/row", wal["upsert"], limit)
+    for limit in (UPSERT_TITLE, *bench.options.against):
+        bench.report("platform", f"{measure}: all CPU", total["import"], "s", total[limit], limit)
+        bench.report("platform", f"{measure}: database CPU", database["import"], "s", database[limit], limit)
+        bench.report("platform", f"{measure}: WAL", wal["import"], "kB/row", wal[limit], limit)
     for name, runs in of_peers.items():
         cpu_of_peer = [seconds for seconds, _ in runs]
         wal_of_peer = [wal_bytes / rows / 1000 for _, wal_bytes in runs]
@@ -93,29 +109,29 @@ def nightly(bench: Bench, rows: int) -> None:
         bench.report("platform", f"{measure}, {name}: WAL", wal_of_peer, "kB/row", wal["import"], "the import")
 
 
-def _second_night(bench: Bench, rows: int, load: Load) -> tuple[Cpu, Cost]:
-    """Store the first night's articles with plain SQL, and measure the load of the second night's."""
-    with bench.database() as dsn, connect(dsn) as conn:
+def _night(bench: Bench, rows: int, load: Load, commit: str, *, is_first: bool) -> tuple[Cpu, Cost]:
+    """Measure a load. Unless it is the first, plain SQL has stored the articles of the night before."""
+    with bench.database(commit) as dsn, connect(dsn) as conn:
         scope = register(conn, TYPE, COLUMNS, SEARCHABLE)
-        _upsert(dsn, conn, scope, _file(rows, has_changes=False))
+        if not is_first:
+            _upsert(dsn, conn, scope, _file(rows, has_changes=False))
         file = _file(rows, has_changes=True)
         [(first_night,)] = conn.execute("select clock_timestamp()").fetchall()
         with measuring(conn) as cost:
             cpu = load(dsn, conn, scope, file)
         cost.checksum = number_of(conn, CHECKSUM)
         written = conn.execute("select from mdm.ddm_entity where updated_at > %s", (first_night,)).rowcount
-    if written != rows // CHANGED_EVERY:
-        raise SystemExit(f"bench: {written} entities were written, but {rows // CHANGED_EVERY} have changed")
+    changed = rows if is_first else rows // CHANGED_EVERY
+    if written != changed:
+        raise SystemExit(f"bench: {written} entities were written, but {changed} have changed")
     return cpu, cost
 
 
-def _import(bench: Bench, dsn: str, conn: Connection, scope: Scope, file: bytes) -> Cpu:
-    database_began = cpu_seconds(conn)
-    client_began = process_time()
-    import_file(conn, io.BytesIO(file), tenant=scope[0], entity_type=TYPE, key=KEY)
-    client_seconds = process_time() - client_began
-    staging_seconds = cpu_seconds(conn) - database_began
-    with bench.runner(dsn, kinds="bulk_import") as runner:
+def _import(bench: Bench, commit: str, dsn: str, conn: Connection, scope: Scope, file: bytes) -> Cpu:
+    environ = {**os.environ, "PYTHONPATH": f"{bench.sources(commit)}:{HERE}"}
+    printed = subprocess.check_output([sys.executable, "-c", CLIENT, dsn, str(scope[0])], input=file, env=environ)
+    client_seconds, staging_seconds = map(float, printed.split())
+    with bench.runner(dsn, kinds="bulk_import", commit=commit) as runner:
         pace = follow(conn, runner, lambda: number_of(conn, IS_DONE), 1)
         return Cpu(staging_seconds + pace.cpu_seconds, client_seconds + precise_seconds(runner.pid))
 

@@ -11,11 +11,11 @@ from own_tables import own_tables
 from paces import Pace, connect, follow
 from tables import Connection, number_of, settle
 
-PARTS: Final = ("ordered-ids", "random-ids", "folded", "nightly", "webhooks", "own-tables")
+PARTS: Final = ("ordered-ids", "random-ids", "folded", "first-night", "nightly", "webhooks", "own-tables")
 MIN_ROWS: Final = 20_000  # a tenth of it must still take several chunks
 MAX_ROWS_WITH_RANDOM_IDS: Final = 100_000
 MAX_ROWS_WITH_FOLDED_VECTORS: Final = 100_000
-MAX_NIGHTLY_ROWS: Final = 100_000
+NIGHTLY_ROWS: Final = 100_000
 SECRET: Final = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3"
 EVENTS_A_COMMIT: Final = 10
 ALLOW_LOOPBACK: Final = {"JOBRUNNER_WEBHOOK_ALLOW": "127.0.0.1"}
@@ -37,8 +37,11 @@ def platform(bench: Bench) -> None:
         _compare_with_plain_sql(bench, min(rows, MAX_ROWS_WITH_RANDOM_IDS), random_ids=True)
     if "folded" in parts:
         _compare_vectors(bench, min(rows, MAX_ROWS_WITH_FOLDED_VECTORS))
+    articles = (bench.options.rows or min(rows, NIGHTLY_ROWS)) // (10 if bench.quick else 1)
+    if "first-night" in parts:
+        nightly(bench, articles, is_first=True)
     if "nightly" in parts:
-        nightly(bench, min(rows, MAX_NIGHTLY_ROWS) // (10 if bench.quick else 1))
+        nightly(bench, articles, is_first=False)
     if "webhooks" in parts:
         events = rows // 500 * 100  # a tenth of them must fill whole commits too
         if bench.options.against:
