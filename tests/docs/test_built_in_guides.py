@@ -3,13 +3,12 @@
 import re
 from contextlib import closing
 
-import psycopg
 import pytest
 
-from doclogins import INSTALLER, ReaderLogins
+from doclogins import reader_logins
 from docpages import Session, blocks, pages
 from docservices import Services
-from servers.cluster import ROOT, PgServer, missing
+from servers.cluster import ROOT
 
 FOLDER = ROOT / "docs/built-in-jobs"
 GUIDES = (
@@ -53,12 +52,7 @@ def section(path, anchor):
 
 @pytest.fixture
 def reader(own_server, tmp_path):
-    if not (own_server.bin / "psql").exists():
-        missing("psql", f"{own_server.bin} has none")
-    with psycopg.connect(own_server.dsn(), autocommit=True) as superuser:
-        superuser.execute(f"create role {INSTALLER} login createrole")
-        superuser.execute(f"create database reader owner {INSTALLER}")
-    logins = ReaderLogins(PgServer(own_server, str(own_server.socket_dir), own_server.port, INSTALLER).dsn("reader"))
+    logins = reader_logins(own_server)
     with (
         closing(Session(logins, own_server.bin, tmp_path)) as session,
         Services(session, logins.uri, tmp_path) as services,

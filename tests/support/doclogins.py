@@ -8,7 +8,7 @@ from psycopg import sql
 
 from devkit.devserver import Server
 from jobrunner import schema
-from servers.cluster import PgServer, cluster_files, database, running_server, vacuum_catalogs
+from servers.cluster import PgServer, cluster_files, database, missing, running_server, vacuum_catalogs
 
 INSTALLER = "installer"
 # The grants in the manual use these names, which the installation guide introduces.
@@ -83,6 +83,16 @@ class ReaderLogins:
 
     def create_grantees(self, statements: str) -> None:
         """Leave that to the pages."""
+
+
+def reader_logins(server: Server) -> ReaderLogins:
+    """Create an empty database, whose owner is the only login."""
+    if not (server.bin / "psql").exists():
+        missing("psql", f"{server.bin} has none")
+    with psycopg.connect(server.dsn(), autocommit=True) as superuser:
+        superuser.execute(f"create role {INSTALLER} login createrole")
+        superuser.execute(f"create database reader owner {INSTALLER}")
+    return ReaderLogins(PgServer(server, str(server.socket_dir), server.port, INSTALLER).dsn("reader"))
 
 
 @contextmanager

@@ -5,7 +5,7 @@ How a block is read:
   below a command is its output and has to come out; a command without output below it only has to succeed.
 - ```sql goes to the same psql session. ```python is run as a program, or, when its first line is `# name.py`, saved
   under that name for what follows (`# name.py, at the end`: added to it). ```text after ```python is what the program
-  prints.
+  prints. ```typescript is saved under the name in its first line, `// name.ts`.
 - A command that ends with & runs until the page ends.
 - A block below `<!-- with pg_cron -->` is left to tests that have pg_cron, such as test_overview.py.
 - `export` is not run, except in the guides of the built-in jobs: see docservices.py.
@@ -236,6 +236,8 @@ class Session:
             case "python" if block.lines and (name := FILE_NAME.match(block.lines[0])):
                 with (self._cwd / name[1]).open("a" if name[2] else "w", encoding="utf-8") as file:
                     file.write(block.text)
+            case "typescript":
+                (self._cwd / block.lines[0].removeprefix("// ")).write_text(block.text, encoding="utf-8")
             case "python":
                 self._printed = self._program([sys.executable, "-"], block.text, block.line, block.roles)
             case "text" if self._printed:
@@ -270,7 +272,7 @@ class Session:
             return
         elif command.text.endswith(" &"):
             log = subprocess.DEVNULL
-            argv = ["bash", "-c", f"exec {command.text[:-2]}"]
+            argv = ["bash", "-c", f"exec env {command.text[:-2]}"]
             self._servers.append(
                 subprocess.Popen(argv, env=self._environ(roles), cwd=self._cwd, stdout=log, stderr=log)
             )

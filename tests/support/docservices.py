@@ -1,5 +1,6 @@
 """The servers that the guides of the built-in jobs ask their reader for, in place of the example addresses."""
 
+import re
 import shlex
 import ssl
 from contextlib import ExitStack
@@ -18,6 +19,8 @@ from factories.attachments import running_clamd
 from servers.certificates import self_signed
 from servers.clamd_settings import CONFIGURATION, DEBIAN
 
+CONNECTION = re.compile("JOBRUNNER_DSN|PGHOST")  # the session sets these
+
 
 class Services(ExitStack):
     """Runs blocks with their `export` commands. Each server starts on 127.0.0.1 when a block first names it."""
@@ -33,7 +36,7 @@ class Services(ExitStack):
     def run(self, block: Block) -> None:
         block = replace(block, lines=tuple(map(self._with_real_addresses, block.lines)))
         for command in commands(block) if block.language == "console" else ():
-            if command.text.startswith("export ") and "JOBRUNNER_DSN" not in command.text:  # the session sets that
+            if command.text.startswith("export ") and not CONNECTION.search(command.text):
                 self._session.export(**dict(word.split("=", 1) for word in shlex.split(command.text)[1:]))
         self._session.run(block)
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 import psycopg
-from database import HandlerConnection, Transaction, connect
+from job_database import HandlerConnection, Transaction, connect
 
 CAUGHT_ERRORS = "jobrunner.caught_errors"  # a step that keeps the errors of other steps
 NEEDS_REPAIR = "jobrunner.needs_repair"  # a step that tells a stop for a repair from a death
@@ -208,9 +208,9 @@ class Attempt:
     def _end_reading(self) -> None:
         self._check()
         if self._transaction:
-            if self.connection.execute("select from pg_current_xact_id_if_assigned() x where x is not null").rowcount:
+            if self.db.execute("select from pg_current_xact_id_if_assigned() x where x is not null").rowcount:
                 raise PermanentError("a later run would repeat a write before a step or wait: put it in a step")
-            if self._db and self._db._num_transactions:
+            if self.db._num_transactions:
                 raise self._refuse("end each transaction() before a step or wait")
             self._transaction.unlock()
             self.connection.commit()

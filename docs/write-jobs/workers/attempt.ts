@@ -3,7 +3,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import { type Client, DatabaseError, type Pool } from "pg";
-import { type Session, Transaction, createPool } from "./database.ts";
+import { type Session, Transaction, createPool } from "./job-database.ts";
 
 // A job has all columns of mdm.aa_job.
 export type Job<Payload = any> = {

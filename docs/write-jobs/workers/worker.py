@@ -14,7 +14,7 @@ from typing import Any
 
 import psycopg
 from attempt import SAVE_STEPS, Attempt
-from database import connect
+from job_database import connect
 
 from handlers import HANDLERS
 

@@ -3,7 +3,7 @@ import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Attempt, type Handler, SAVE_STEPS, parse } from "./attempt.ts";
-import { Session } from "./database.ts";
+import { Session } from "./job-database.ts";
 import * as handlers from "./handlers.ts";
 
 // `next` resolves at the next call of `ring`.

@@ -57,14 +57,17 @@ def use_test_handlers(folder):
     shutil.copy(HERE / "for_node.ts", folder / "handlers.ts")
 
 
+def pg_variables(dsn):
+    where = conninfo_to_dict(dsn)
+    return {name: str(where[key]) for name, key in PG_NAMES.items()} | {"PGOPTIONS": str(where.get("options", ""))}
+
+
 def start_worker(name, dsn, folder, modules):
     environ = {"WORKER_FOLDER": str(folder)}
     if name == "runner":
         return Command(dsn, "--handlers", "workers.for_runner", "--concurrency", "4", **environ)
     if name == "python":
         return Command(dsn, str(folder / "worker.py"), program=sys.executable, **environ)
-    where = conninfo_to_dict(dsn)
-    environ |= {variable: str(where[key]) for variable, key in PG_NAMES.items()}
-    environ["PGOPTIONS"] = str(where.get("options", ""))
+    environ |= pg_variables(dsn)
     make_package(folder, modules)
     return Command(dsn, str(folder / "worker.ts"), program="node", **environ)

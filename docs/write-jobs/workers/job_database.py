@@ -38,42 +38,50 @@ class Transaction:
         self._owner: object = None  # the connection that has the savepoint, until another one sends a statement
         self._overlapped: set[object] = set()  # those that have lost the savepoint of their writes
         self._error: Exception | None = None  # why nothing may commit
+        self._lock = threading.Lock()
         self._socket = socket.socket(fileno=socket.dup(db.fileno()))
         self._socket_lock = threading.Lock()
 
     def use(self, connection: object) -> None:
         if self._error:
             raise self._error
-        if self._owner is not connection:
-            if self._owner and self.db.execute(HAS_WRITTEN).fetchone() == (True,):
-                self._overlapped.add(self._owner)
-            self._release()
-            self.db.execute("savepoint handler")
-            self._owner = connection
+        with self._lock:
+            if self._owner is not connection:
+                if self._owner and self.db.execute(HAS_WRITTEN).fetchone() == (True,):
+                    self._overlapped.add(self._owner)
+                self._release()
+                self.db.execute("savepoint handler")
+                self._owner = connection
 
     def commit(self, connection: object) -> None:
-        if self._owner is connection:
-            self._release()
-        self._overlapped.discard(connection)
+        with self._lock:
+            if self._owner is connection:
+                self._release()
+            self._overlapped.discard(connection)
 
     def rollback(self, connection: object) -> None:
         if connection in self._overlapped:  # not raised here, where it would hide the cause of the rollback
             self._error = RuntimeError("writes that overlap other queries cannot roll back alone: commit them first")
-        elif self._owner is connection:
-            self.db.execute("rollback to savepoint handler")
-            self._release()
+        # The garbage collector rolls back an abandoned session at any moment, even while this thread has the lock.
+        elif self._owner is connection and self._lock.acquire(blocking=False):
+            try:
+                if self._owner is connection:
+                    self.db.execute("rollback to savepoint handler")
+                    self._release()
+            finally:
+                self._lock.release()
 
     def unlock(self) -> None:
         """Let the worker commit."""
         if self._error:
             raise self._error
-        self.db.execute("close commit_guard")
         self.forget()
+        self.db.execute("close commit_guard")
 
     def forget(self) -> None:
         """Leave the worker's connection alone from now on."""
-        self._owner = None
-        with self._socket_lock:
+        with self._lock, self._socket_lock:
+            self._owner = None
             self._socket.close()
 
     def interrupt(self) -> None:
@@ -116,7 +124,7 @@ class HandlerConnection(psycopg.Connection[Any]):
         if not self.closed:
             self.rollback()
 
-    def __del__(self) -> None:
+    def __del__(self, _: Any = None) -> None:
         """The worker closes the real connection."""
 
     def set_autocommit(self, value: bool) -> None:

@@ -103,7 +103,8 @@ export class Transaction {
     const result = client.query(query, values);
     await result.catch(() => client.query("")).catch(() => {}); // an error arrives before the transaction's status
     if (client.getTransactionStatus() !== "I") return result;
-    throw (this.#error = this.#refuse("a query has ended the job's transaction: send begin, commit and rollback alone"));
+    this.#error = this.#refuse("a query has ended the job's transaction: send begin, commit and rollback alone");
+    throw this.#error;
   };
 
   async #release(client: Client): Promise<void> {
@@ -118,17 +119,22 @@ export function createPool(send: Send, hasOpenTransaction: () => boolean): Pool 
   const connect = (mustWait: boolean) => {
     let endTurn = () => {};
     const query = async (query: Query, values?: unknown[]) => {
-      if (mustWait && BEGIN.test(textOf(query))) {
+      const isBegin = BEGIN.test(textOf(query));
+      if (mustWait && isBegin) {
         const previous = turn;
         endTurn();
         turn = new Promise((resolve) => (endTurn = resolve));
         await previous;
       }
-      return send(connection, query, values).finally(() => END.test(textOf(query)) && endTurn());
+      const result = send(connection, query, values);
+      if (isBegin) result.catch(endTurn);
+      if (END.test(textOf(query))) result.then(endTurn, endTurn);
+      return result;
     };
     const connection = { query, release: () => endTurn() };
     return connection;
   };
   // The transactions of a Promise.all take turns. One that starts later may be nested, and would wait for ever.
-  return Object.assign(new Pool(), { query: connect(false).query, connect: async () => connect(!hasOpenTransaction()) });
+  const methods = { query: connect(false).query, connect: async () => connect(!hasOpenTransaction()) };
+  return Object.assign(new Pool(), methods);
 }
