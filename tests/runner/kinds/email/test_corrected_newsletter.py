@@ -119,6 +119,27 @@ def test_correction_reaches_a_reader_whose_job_was_cancelled_while_it_ran(conn, 
     assert readers_of(box, NEW) == READERS[:1]
 
 
+def test_correction_ignores_a_cancelled_draft_with_the_same_keys(conn, dsn, acme, box):
+    for reader in READERS[:2]:
+        call(conn, "stop_job", job_id=send(conn, acme, [reader], text="Draft"))
+    send(conn, acme, READERS[:1])
+    drain(dsn, HANDLERS)
+    send(conn, acme, READERS[1:2])
+    correct(conn)
+    drain(dsn, HANDLERS)
+    assert box.addressees == READERS[:2]
+    assert readers_of(box, NEW) == READERS[1:2]
+
+
+def test_reader_of_two_mails_gets_a_correction_of_each(conn, dsn, acme, box):
+    for account in ("A", "B"):
+        send(conn, acme, READERS[:1], key=f"news-may/{account}", subject=account)
+    correct(conn)
+    drain(dsn, HANDLERS)
+    assert sorted(mail["Subject"] for mail in box.mails) == ["A", "B"]
+    assert readers_of(box, NEW) == 2 * READERS[:1]
+
+
 def test_correction_keeps_links_spares_other_mail_and_is_safe_to_repeat(conn, dsn, acme, box):
     link = "https://example.org/unsubscribe/k3Jq8vXw"
     send(conn, acme, READERS[:1], html=f"<p>{OLD}</p>", unsubscribe_url=link)
