@@ -58,7 +58,9 @@ begin
       -- A longer fraction loses its mark too.
       case when scale(trim_scale(v_number)) > 3 then replace(trim_scale(v_number)::text, '.', '')::numeric end);
   end if;
+  -- 1E+05 is a program's spelling, so 100000 repairs it.
   return replace(v_cell, ',', '.') <> replace(v_stored, ',', '.')
+    and v_stored !~* 'e[+]'
     and replace(v_cell, ',', '.') in (mdm._spreadsheet_number(v_stored, '.'), mdm._spreadsheet_number(v_stored, ','));
 end
 $$;
@@ -107,7 +109,7 @@ as $$
       from generate_series(0, 20) z (zeros)
       cross join generate_series(0, case when n.pieces[3] is not null and s.rest[2] is not null then 20 else 0 end)
         f (zeros)
-      cross join unnest('{., ","}'::text[]) m (mark)
+      cross join unnest(case when n.pieces[3] is null then array['.'] else array['.', ','] end) m (mark)
       where n.pieces is not null
       union
       select translate(o.part, '.,', m.marks)
@@ -143,15 +145,16 @@ as $$
   from unnest(string_to_array(lower(p_key), '|'), string_to_array(lower(p_stored_key), '|')) p (part, stored);
 $$;
 
--- Returns whether two keys differ in a part that both spell as a code with an E, as 0E01 and 0E02 do.
--- A spreadsheet may read them alike, but it writes neither.
+-- Returns whether two keys differ in a code with an E, and a spreadsheet cannot have written the new key.
+-- It makes 0 of 0E01, but never 0000 or 0E02. Hexadecimal keys have many such pairs.
 create or replace function mdm._are_different_codes(p_key text, p_stored_key text)
 returns boolean
 language sql
 immutable
 parallel safe
 as $$
-  select bool_or(p.part <> p.stored and p.part ~ '^[0-9]+e-?[0-9]+$' and p.stored ~ '^[0-9]+e-?[0-9]+$')
+  select bool_or(p.part <> p.stored
+    and case when p.part ~ '^0[0-9]+$' then p.stored else p.part end ~ '^[0-9]+e-?[0-9]+$')
   from unnest(string_to_array(lower(p_key), '|'), string_to_array(lower(p_stored_key), '|')) p (part, stored);
 $$;
 
@@ -204,6 +207,7 @@ begin
     select e.entity_key
     from mdm._list_entities(p_import.tenant_id, p_import.entity_type_id) e
     where v_spellings is null
+      and (e.entity_key collate "C" < ':' or e.entity_key like '%|%')  -- no other key has a numeric part
     except
     select unnest(p_stored_keys)
   ),

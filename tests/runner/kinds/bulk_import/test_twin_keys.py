@@ -23,9 +23,9 @@ LOST |= {"de|001": "DE|01", "9,5": "9,50", "9.5": "9,50", "1125": "1,125", "2.25
 LOST |= {"49": "+049", "43": "+0043", "6.5": "+6,5", "12|X": "12.00|X", "13|X": "13,00|X", "285": "0,285"}
 LOST |= {"3250.5": "3,250.50", "4250,5": "4.250,5"}
 LOST |= {"5000": "5E003", "2000": "20e2", "30000": "03E04", "77": "77E0"}
-LOST |= {"X|600": "X|6E2", "8E3": "8000", "4E4|1": "4E4|01"}
+LOST |= {"X|600": "X|6E2", "8e+03": "8000", "4E4|1": "4E4|01"}
 OTHERS = ["9", "90", "47110", "1.100", "8.10", "417.0", "7.100|X", "A1", "1.2.3", "FR|1", "7.1|Y", "5", "1", "81"]
-OTHERS += ["500", "5E004", "50E2", "5E3", "5F003", "40E3|01", "1E999", "1E99999"]
+OTHERS += ["500", "5E004", "50E2", "5E3", "5F003", "40E3|01", "1E999", "1E99999", "8E3", "0077", "0E00"]
 
 
 @pytest.fixture(autouse=True)
@@ -99,9 +99,13 @@ def test_file_with_both_keys_means_two_entities(conn):
     assert stored(conn, "name") == {"01": '"A"', "1": '"B"', "1.10": '"C"', "1.1": '"D"'}
 
 
-def test_codes_that_are_all_zero_to_a_spreadsheet_are_different_keys(conn):
-    imported(conn, b"code,name\n0E01,Old\n")
-    assert imported(conn, b"code,name\n0E02,New\n0E03,New\n") == [None, None]
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [("0E01", "0E02"), ("0000", "0E00"), ("0E00", "0000"), ("000000", "00E676"), ("0100", "10E1"), ("100", "1E2")],
+)
+def test_code_that_no_spreadsheet_writes_is_another_key(conn, old, new):
+    imported(conn, f"code,name\n{old},Old\n".encode())
+    assert imported(conn, f"code,name\n{new},New\n".encode()) == [None]
 
 
 def test_part_of_a_key_has_lost_its_zeros(conn):
