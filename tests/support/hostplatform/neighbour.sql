@@ -37,6 +37,7 @@ begin
   perform mdm.put_value('value', 'classified', '1 day', false, c_tenant);
   perform mdm.add_value_part('parts', 'classified', 'classified', 1, '1 day', c_tenant);
   perform mdm.set_tenant_limit(c_tenant, 'export', '{"max_running": 7}');
+  perform mdm.set_tenant_limit(c_tenant, 'outbox_dispatch', '{"max_running": 0}');
 
   insert into mdm.ddm_entity_type (id, type_key, tenant_id) values (c_type, 'vault', c_tenant);
   insert into mdm.ddm_entity_type (type_key, tenant_id) values ('classified', c_tenant);
