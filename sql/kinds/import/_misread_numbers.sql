@@ -207,7 +207,7 @@ begin
     select e.entity_key
     from mdm._list_entities(p_import.tenant_id, p_import.entity_type_id) e
     where v_spellings is null
-      and (e.entity_key collate "C" < ':' or e.entity_key like '%|%')  -- no other key has a numeric part
+      and (e.entity_key ~<~ ':' or e.entity_key like '%|%')  -- a number starts with a byte below the colon
     except
     select unnest(p_stored_keys)
   ),
