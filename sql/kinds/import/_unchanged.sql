@@ -55,6 +55,11 @@ as $$
 declare
   c_plain constant jsonb := mdm._plain_columns(p_import.id);
   c_has_references constant boolean := exists (select from mdm._references_of(p_import.entity_type_id));
+  -- Among rows that are mostly new or changed, comparing would cost more than it saves.
+  c_compares constant boolean := (
+    select s.progress -> 'last_chunk' -> 'is_mostly_unchanged' is distinct from 'false'
+    from mdm.aa_import_state s
+    where s.import_id = p_import.id);
   v_columns text[];
   v_required text[];
   v_loose text[];
@@ -101,7 +106,8 @@ begin
       select e.id, e.attributes
       from mdm.ddm_entity e
       join mdm._is_live(e) live on live
-      where e.tenant_id = p_import.tenant_id
+      where c_compares
+        and e.tenant_id = p_import.tenant_id
         and e.entity_type_id = p_import.entity_type_id
         and e.entity_key between r.entity_key and r.entity_key
       order by e.entity_key

@@ -169,7 +169,7 @@ def test_released_clients_get_none_of_the_jobs_own_keys(conn, acme):
     run_chunks(conn, claimed)
     [done] = db.list_imports(conn, import_id=import_id)
     assert "plain" not in running.source
-    assert "checked" not in running.report | done.report
+    assert "last_chunk" not in running.report | done.report
 
 
 def test_import_that_a_later_one_has_passed_takes_the_general_way(conn, acme):
@@ -195,6 +195,17 @@ def test_block_of_changed_rows_after_unchanged_ones_is_taken_in_growing_chunks(c
     done = [chunk(conn, claimed, limit) for limit in (2400, 5000, 1, 5000, 5000)]
     assert done == [(2400, 0, False), (1100, 0, False), (1, 0, False), (2000, 0, False), (99, 0, True)]
     assert counts(conn, import_id) == (0, 3100, 2500, 0)
+
+
+def test_rows_are_compared_only_after_a_chunk_that_was_mostly_unchanged(conn, acme):
+    load(conn, "code,name\n" + "".join(f"{key},old\n" for key in "abcde"))
+    import_id = stage(conn, "code,name\na,new\nb,new\nc,old\nd,old\ne,old\n")
+    claimed = claimed_import(conn)
+    found = []
+    for _ in range(3):
+        chunk(conn, claimed, 2)
+        found.append(found_unchanged(conn, import_id))
+    assert found == [["c", "d", "e"], None, ["e"]]
 
 
 def test_file_with_more_columns_than_one_condition_holds(conn, acme, thing):
