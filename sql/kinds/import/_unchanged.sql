@@ -129,10 +129,14 @@ begin
     select c.* from compared c limit (select l.position from last_row l)
   ),
   referenced as materialized (
-    select t.row_no, a.type_id, f.key
+    select f.row_no, a.type_id, f.key
     from mdm._references_of(p_import.entity_type_id) a
-    join taken t on t.entity_id is not null
-    cross join lateral mdm._referenced_keys(t.attributes -> a.attribute_key) f (key)
+    cross join lateral (
+      select t.row_no, k.key
+      from taken t
+      cross join lateral mdm._referenced_keys(t.attributes -> a.attribute_key) k (key)
+      where t.entity_id is not null
+      offset 0) f
     where a.attribute_key = any (v_columns)
   ),
   -- A full join is never a nested loop, and the array keeps the estimate small enough for a hashed "not in".
