@@ -1,5 +1,7 @@
 """A step of an import costs what its own rows cost, whatever else the database holds."""
 
+import io
+import json
 from itertools import count
 
 import pytest
@@ -7,12 +9,16 @@ import pytest
 from factories.entities import make_type
 from factories.jobs import call, finish, value
 from factories.uploads import add_attribute, chunk, claimed_import, counts, run_chunks, upload
+from jobrunner.kinds.bulk_import import import_file
 from planner.growth import STATISTICS, Work, assert_flat, loading, measuring
 from planner.loads import TENANTS
 
 TABLES = ("ddm_entity", "ddm_entity_type", "ddm_entity_type_attribute", "aa_import", "aa_import_row", "aa_import_state")
 CHUNK_ROWS = 20
 OWN, SMALL, OTHER = TENANTS[:3]
+# A chunk looks at the imports of the last hour, and a test has run more of them by its second measurement.
+AGE_IMPORTS = """update mdm.aa_import set completed_at = completed_at - interval '2 hours'
+    where completed_at > now() - interval '1 hour'"""
 LOAD = """
     with numbers as (select generate_series(%(first)s::int, %(last)s::int) as n),
     entities as (
@@ -70,9 +76,7 @@ class Platform:
 
     def job(self, size):
         """Measure an early and a late chunk of an import."""
-        # A chunk looks at the imports of the last hour, and the test has run more of them by the second call.
-        self._loader.execute("""update mdm.aa_import set completed_at = completed_at - interval '2 hours'
-            where completed_at > now() - interval '1 hour'""")
+        self._loader.execute(AGE_IMPORTS)
         prefix = next(self._numbers)
         import_id = upload(self.conn, OWN, self.type_id, [])
         self.conn.execute(
@@ -88,6 +92,24 @@ class Platform:
         late = self._measure(claimed)
         run_chunks(self.conn, claimed)
         assert counts(self.conn, import_id) == (size, 0, 0, 0)
+        return early, late
+
+    def nightly(self, size):
+        """Measure an early and a late chunk of a file whose rows are stored already."""
+        self._loader.execute(AGE_IMPORTS)
+        self._loader.execute(
+            """update mdm.ddm_entity set attributes = jsonb_build_object('parent', entity_key) where tenant_id = %s""",
+            (OWN,),
+        )
+        text = "code,parent\n" + "".join(f"Key-{n},Key-{n}\n" for n in range(1, size + 1))
+        staged = import_file(self.conn, io.BytesIO(text.encode()), tenant=OWN, entity_type="thing", key="code")
+        claimed = claimed_import(self.conn)
+        chunk(self.conn, claimed)
+        early = self._measure(claimed)
+        chunk(self.conn, claimed, size - 3 * CHUNK_ROWS)
+        late = self._measure(claimed)
+        run_chunks(self.conn, claimed)
+        assert counts(self.conn, staged.import_id) == (0, 0, size, 0)
         return early, late
 
     def _measure(self, claimed):
@@ -114,6 +136,18 @@ def test_import_costs_what_its_own_rows_cost(make_database, statistics):
     for step, small in small_feeds.items():
         assert_flat(**{step: small}, old_plans=old_plans[step], new_plans=new_plans[step])
     early, late = platform.job(3000)
+    assert_flat(small_early=small_early, small_late=small_late, early=early, late=late)
+
+
+@pytest.mark.parametrize("statistics", STATISTICS)
+def test_unchanged_rows_of_a_file_cost_the_same_in_a_large_type(make_database, statistics):
+    platform = Platform(make_database())
+    platform.grow(4 * CHUNK_ROWS)
+    platform.nightly(4 * CHUNK_ROWS)
+    small_early, small_late = platform.nightly(4 * CHUNK_ROWS)
+    with loading(platform.conn, statistics, *TABLES):
+        platform.grow(4000)
+    early, late = platform.nightly(3000)
     assert_flat(small_early=small_early, small_late=small_late, early=early, late=late)
 
 
@@ -156,7 +190,8 @@ def test_index_on_spellings_serves_a_table_with_policies(make_database):
     assert_flat(small=small["new key: start"], large=platform.feeds()["new key: start"])
 
 
-def test_changing_an_entity_costs_the_same_for_each_of_its_attributes(make_database):
+@pytest.mark.parametrize("is_changed", [True, False])
+def test_entity_costs_the_same_for_each_of_its_attributes(make_database, is_changed):
     """A value that is too large for its page shows each time that it is fetched."""
     conn = make_database()()
     per_hundred = {}
@@ -171,13 +206,17 @@ def test_changing_an_entity_costs_the_same_for_each_of_its_attributes(make_datab
         attributes = value(conn, "select jsonb_object_agg(k, md5(k)) from unnest(%s::text[]) k", keys)
         upload(conn, OWN, type_id, [("wide", attributes)])
         run_chunks(conn, claimed_import(conn))
-        import_id = upload(conn, OWN, type_id, [("wide", attributes | {"key0": "changed"})])
+        if is_changed:
+            import_id = upload(conn, OWN, type_id, [("wide", attributes | {"key0": "changed"})])
+        else:
+            file = io.BytesIO(json.dumps({"code": "wide"} | attributes).encode())
+            import_id = import_file(conn, file, tenant=OWN, entity_type=name, key="code").import_id
         claimed = claimed_import(conn)
         chunk(conn, claimed)
         with measuring(conn) as work:
             chunk(conn, claimed)
         finish(conn, claimed)
-        assert counts(conn, import_id) == (0, 1, 0, 0)
+        assert counts(conn, import_id) == (0, is_changed, not is_changed, 0)
         per_hundred[name] = Work(work.buffers * 100 // width, work.rows * 100 // width)
     assert_flat(narrow=per_hundred["narrow"], wide=per_hundred["wide"])
 

@@ -28,10 +28,9 @@ as $$
     and jsonb_typeof(s.source -> 'plain') = 'object';
 $$;
 
--- Returns a condition that only holds if a staged row has a plain value for each of these attributes.
+-- Returns a condition that only holds if a staged row has a plain value, or none, for each of these attributes.
 -- It is much quicker than a query over the row's cells. It misses rare plain values, such as 29 February, and
 -- is NULL for a huge number of attributes.
--- It has no negation, because a missing key or an error makes a part of it unknown, which must never count as plain.
 create or replace function mdm._plain_condition(p_keys text[], p_conversions text[])
 returns jsonpath
 language plpgsql
@@ -39,6 +38,8 @@ stable
 parallel safe
 as $$
 declare
+  -- An error makes a part unknown, so nothing is negated. The only error in the last part is an absent key.
+  c_test constant text := ' && (exists($.%1$s ? (%2$s || @ == null)) || (exists($.%1$s)) is unknown)';
   -- The first character is certainly not white space.
   c_text constant text := E'^[\\\\u00a1-\\\\u167f\\\\u3001-\\\\ud7ff]';
   c_date constant text :=
@@ -52,7 +53,7 @@ begin
   return (
     select concat('strict $.type() == "object"', string_agg(c.test, '' order by a.key))::jsonpath
     from unnest(p_keys, p_conversions) a (key, conversion)
-    cross join format(' && exists($.%s ? (%s || @ == null))', to_jsonb(a.key), case a.conversion
+    cross join format(c_test, to_jsonb(a.key), case a.conversion
       when 'text' then format('@ >= "!" && @ < "~" || @ like_regex "%s"', c_text)
       when 'number' then '@.type() == "number"'
       when 'integer' then '@.type() == "number" && @.floor() == @'

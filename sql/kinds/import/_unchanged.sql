@@ -34,7 +34,8 @@ as $$
 $$;
 
 -- Splits the pending rows of a chunk into those that are valid and would not change their entities, and the others.
--- The chunk ends early, at o_until, with the p_max_others-th of those. o_others is NULL if no row can be compared.
+-- The chunk ends at o_until, which is early if it has p_max_others of those. o_others is NULL if the import has no
+-- short way, and then stands for all rows.
 create or replace function mdm._find_unchanged(
   p_import mdm.aa_import,
   p_until int,
@@ -89,6 +90,7 @@ begin
         when r.entity_key <> btrim(r.entity_key) or octet_length(r.entity_key) not between 1 and 1000 then null
         when case
           when e.attributes = r.attributes and r.attributes @@ v_are_plain then true
+          -- The row may lack columns, have nulls for absent attributes, or need converting.
           when jsonb_typeof(e.attributes) = 'object' and jsonb_typeof(r.attributes) = 'object'
             then mdm._has_same_values(e.attributes - v_loose,
                 case when p_is_merge then e.attributes || r.attributes else r.attributes end - v_loose)
@@ -100,10 +102,18 @@ begin
           then e.id
       end as entity_id,
       case when c_has_references then e.attributes end as attributes
-    from mdm.aa_import_row r
+    from (
+      select o.row_no, o.entity_key::text, mdm._unpack(o.attributes) as attributes
+      from mdm.aa_import_row o
+      where o.import_id = p_import.id
+        and o.row_no > p_import.last_row_no
+        and o.row_no <= p_until
+        and o.status = 'pending'
+      order by o.row_no
+      offset 0) r
     -- As in mdm._find_entities, to get the same index.
     left join lateral (
-      select e.id, e.attributes
+      select e.id, mdm._unpack(e.attributes) as attributes
       from mdm.ddm_entity e
       join mdm._is_live(e) live on live
       where c_compares
@@ -112,10 +122,6 @@ begin
         and e.entity_key between r.entity_key and r.entity_key
       order by e.entity_key
       limit 1) e on true
-    where r.import_id = p_import.id
-      and r.row_no > p_import.last_row_no
-      and r.row_no <= p_until
-      and r.status = 'pending'
   ),
   -- Rows are compared only as far as they are read, so the limits here save the work for those after the end.
   last_row as materialized (

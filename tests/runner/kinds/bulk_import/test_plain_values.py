@@ -100,6 +100,11 @@ def test_what_the_condition_calls_plain_is_valid_and_needs_no_conversion(conn):
     assert {row["c"] for row in found if row["v"] != "null"} == set(CONVERSIONS) - {"unknown"}
 
 
+def test_condition_allows_an_absent_attribute_but_needs_an_object(conn):
+    query = "select array(select unnest @@ mdm._plain_condition('{a}', '{number}') from unnest(%s::jsonb[]))"
+    assert value(conn, query, ["{}", '{"b": "x"}', "[]", '"a"']) == [True, True, False, False]
+
+
 def test_each_cell_can_be_told_from_its_staged_value(conn):
     for data_type in ("text", "number", "money", "boolean", "date", "json"):
         texts, _ = json_column(CELLS, data_type)

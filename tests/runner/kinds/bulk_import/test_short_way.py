@@ -35,7 +35,21 @@ CELLS = {
     "multi_enum": (["red", "red;blue", '["blue"]'], ["[]", "38"]),
     "reference": (KEYS[:4], ["A", "gone", "new"]),
 }
-EDITS = [None, "", "red", "12", 12, 1.25, True, "true", "2021-02-30", ["red"], [1, 2, 3], {"a": 1, "b": None, "c": 2}]
+EDITS = [
+    None,
+    "",
+    "red",
+    "12",
+    12,
+    1.0,
+    1.25,
+    True,
+    "true",
+    "2021-02-30",
+    ["red"],
+    [1, 2, 3],
+    {"a": 1, "b": None, "c": 2},
+]
 # With other spellings, however equal, a key is matched. Without "plain", every cell is checked.
 AS_TEXTS = """
     update mdm.aa_import_row r
