@@ -1,7 +1,7 @@
 """A thread that keeps one child claiming jobs, and starts the next when that child stops claiming or dies.
 
 A child that has stopped claiming is "retiring". It runs beside its replacement until its jobs have ended. The children
-of a slot share the workers of one process, so together they run no more jobs than one process would.
+of a slot share the workers of one process, so together they never run more than `--concurrency` jobs.
 """
 
 import logging

@@ -196,7 +196,7 @@ def limit(conn, where, per_second, burst=1, **settings):
 
 
 def await_waiting(runner, count=1):
-    eventually(lambda: sum(lease.awaits_token for lease in runner.pool._leases.held) == count)
+    eventually(lambda: sum(lease.has_waited_for_token for lease in runner.pool._leases.held) == count)
 
 
 @pytest.mark.parametrize("where", ["max_rate", pytest.param("cap", marks=pytest.mark.slow)])
@@ -280,9 +280,9 @@ def test_handler_with_chunks_frees_its_worker_at_a_slow_rate(conn, dsn, style):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("where", ["max_rate_per_tenant", "tenant"])
-@pytest.mark.parametrize("burst", [1, 4])
-def test_one_slow_tenants_waiting_jobs_leave_workers_for_the_others(conn, dsn, where, burst):
-    slow, _ = limit(conn, where, 1 / HOUR, burst)
+@pytest.mark.parametrize(("burst", "settings"), [(1, {}), (3, {}), (4, {"max_running_per_tenant": 3})])
+def test_one_slow_tenants_waiting_jobs_leave_workers_for_the_others(conn, dsn, where, burst, settings):
+    slow, _ = limit(conn, where, 1 / HOUR, burst, **settings)
     free = make_tenant(conn)
     call(conn, "set_tenant_limit", tenant_id=free, job_kind=KIND, settings={"rps": 100})
     with conn.transaction():
@@ -290,12 +290,37 @@ def test_one_slow_tenants_waiting_jobs_leave_workers_for_the_others(conn, dsn, w
             enqueue(conn, tenant_id=slow)
     calls = []
     with serving(dsn, handlers_of(no_steps, calls), concurrency=4) as runner:
-        await_waiting(runner, burst)
+        await_waiting(runner, min(burst, 3))
         for _ in range(3):
             enqueue(conn, tenant_id=free)
         eventually(lambda: statuses(conn).get("done") == 3)
-        assert statuses(conn)["running"] >= burst
+        assert statuses(conn)["running"] >= min(burst, 3)
     assert len(calls) == len(set(calls)) == burst + 9
+
+
+@pytest.mark.slow
+def test_burst_that_takes_all_workers_gives_them_up_as_its_jobs_end(conn, dsn):
+    slow, _ = limit(conn, "max_rate_per_tenant", 1, burst=4)
+    free = make_tenant(conn)
+    call(conn, "set_tenant_limit", tenant_id=free, job_kind=KIND, settings={"rps": 100})
+    with conn.transaction():
+        for _ in range(40):
+            enqueue(conn, tenant_id=slow)
+    running = set()
+    counts = []
+
+    def handler(job, ctx):
+        running.add(job.id)
+        counts.append(len(running))
+        no_steps(ctx, lambda number: None)
+        running.remove(job.id)
+
+    with serving(dsn, {KIND: handler}, concurrency=4, grace_seconds=0.1) as runner:
+        await_waiting(runner, 4)
+        other = enqueue(conn, tenant_id=free)
+        eventually(lambda: job(conn, other)["status"] == "done", seconds=30)
+    assert len(counts) <= 6
+    assert max(counts) == 4
 
 
 @pytest.mark.parametrize("shape", [no_steps, async_no_steps])
@@ -313,6 +338,8 @@ def test_job_that_waits_can_be_stopped(conn, dsn, shape, end):
             assert not runner.pool._workers.stuck
     assert calls == [(job_id, 0)]
     assert statuses(conn) == {{"cancel": "failed", "timeout": "dlq", "shutdown": "pending"}[end]: 1}
+    if end == "timeout":
+        assert "including its waits in take_token()" in job(conn, job_id)["last_error"]
 
 
 def test_shutdown_lets_a_job_wait_for_tokens_that_come_within_the_grace_period(conn, dsn):

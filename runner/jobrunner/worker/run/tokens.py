@@ -43,7 +43,6 @@ class RunTokens(LocalTokens):
         """Take a token of every rate, or none. Raises GaveWay if one is missing, or the job is paused or held."""
         row = self._row
         with self._lock:
-            self._lease.awaits_token = False
             if self._local_tokens:
                 self._local_tokens -= 1
             elif self._rates.apply_to([row]):
@@ -68,9 +67,7 @@ class RunTokens(LocalTokens):
                 seconds = self._pay_stored(request_token) or 0.0
                 if seconds:
                     self.refund(1)
-            lease.awaits_token = seconds > 0
-            if seconds:
-                lease.first_waited_at = min(lease.first_waited_at, monotonic())
+            lease.has_waited_for_token |= seconds > 0
         return seconds
 
     def _take_local(self, count: int) -> Grant:

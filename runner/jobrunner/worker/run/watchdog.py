@@ -123,7 +123,7 @@ class Watchdog:
             self._time_out(jobs, limit, blocked_by_others=lease.blocked_by_others)
 
     def _time_out(self, jobs: Sequence[Lease], limit: float, *, blocked_by_others: bool) -> None:
-        outcome = timed_out(limit, shares_call=len(jobs) > 1)
+        outcome = timed_out(limit, shares_call=len(jobs) > 1, has_waited_for_token=jobs[0].has_waited_for_token)
         if blocked_by_others:
             outcome = released("it timed out because other code blocked the event loop")
         cancelled = [job for job in jobs if self.cancel(job, outcome)]
