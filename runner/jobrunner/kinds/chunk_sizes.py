@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from statistics import median_low
 from typing import Final
 
-from jobrunner.errors import Snooze
+from jobrunner.errors import GaveWay
 from jobrunner.job import Context, Job
 
 MAX_ROWS: Final = 5000
@@ -75,7 +75,7 @@ def give_way(job: Job, ctx: Context, size: ChunkSize) -> None:
     """Call `ctx.give_way`. If that ends the run, remember the size of the next chunk."""
     try:
         ctx.give_way()
-    except Snooze:
+    except GaveWay:
         if len(_size_by_job) >= MAX_REMEMBERED:
             _size_by_job.clear()
         _size_by_job[job.id] = replace(size, is_resumed=True)

@@ -97,13 +97,13 @@ def failed_step(ctx, send):
 
 def catches_around_steps(ctx, send):
     for number in CALLS:
-        with suppress(Exception):
+        with suppress(BaseException):
             ctx.step(str(number), partial(pay, ctx, send, number))
 
 
 def catches_inside_steps(ctx, send):
     def attempt(number):
-        with suppress(Exception):
+        with suppress(BaseException):
             pay(ctx, send, number)
 
     for number in CALLS:
@@ -111,14 +111,14 @@ def catches_inside_steps(ctx, send):
 
 
 def catches_and_finishes(ctx, send):
-    with suppress(Exception):
+    with suppress(BaseException):
         inside_steps(ctx, send)
     with ctx.chunk() as chunk:
         chunk.finish()
 
 
 def catches_and_waits(ctx, send):
-    with suppress(Exception):
+    with suppress(BaseException):
         inside_steps(ctx, send)
     ctx.sleep("rest", 0)
 
@@ -126,7 +126,7 @@ def catches_and_waits(ctx, send):
 def catches_and_fails(ctx, send):
     try:
         inside_steps(ctx, send)
-    except Exception as error:
+    except BaseException as error:
         raise ValueError("could not send") from error
 
 
@@ -265,7 +265,7 @@ def test_handler_with_chunks_frees_its_worker_at_a_slow_rate(conn, dsn, style):
             if style == "give_way":
                 ctx.give_way()
                 ctx.take_token()
-            with ctx.chunk() as chunk, suppress(*[Exception] * (style == "caught in chunk")):
+            with ctx.chunk() as chunk, suppress(*[BaseException] * (style == "caught in chunk")):
                 chunk.connection.execute("insert into public.sent values (%s)", [number])
                 if style != "give_way":
                     ctx.take_token()
@@ -275,6 +275,31 @@ def test_handler_with_chunks_frees_its_worker_at_a_slow_rate(conn, dsn, style):
         drain(dsn, {KIND: handler}, mode=Mode.ONCE)
         assert calls == [*CALLS[: expected + 1]]
         pass_time(conn, HOUR + 1)
+    assert statuses(conn) == {"done": 1}
+
+
+@pytest.mark.parametrize("place", ["step", "chunk"])
+def test_handler_that_records_each_items_failure_skips_none(conn, dsn, place):
+    enqueue(conn, tenant_id=limit(conn, "max_rate", 1 / HOUR)[0])
+    calls = []
+    failed = []
+
+    def handler(job, ctx):
+        for number in CALLS[len(calls) + len(failed) :]:
+            try:
+                if place == "step":
+                    ctx.step(str(number), partial(pay, ctx, calls.append, number))
+                else:
+                    with ctx.chunk():
+                        ctx.take_token()
+                    calls.append(number)
+            except Exception:
+                failed.append(number)
+
+    for _ in CALLS:
+        drain(dsn, {KIND: handler}, mode=Mode.ONCE)
+        pass_time(conn, HOUR + 1)
+    assert calls == [*CALLS]
     assert statuses(conn) == {"done": 1}
 
 
@@ -436,7 +461,7 @@ def test_job_whose_handler_catches_giving_way_is_not_done(conn, dsn):
         runs.append(job.id)
         if job.id != caught:
             other_ran.set()
-        with suppress(Exception):
+        with suppress(BaseException):
             while not other_ran.wait(0.05):
                 with ctx.chunk():
                     pass

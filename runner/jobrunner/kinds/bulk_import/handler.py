@@ -38,8 +38,8 @@ def bulk_import(job: Job, ctx: Context) -> None:
     """Import an upload in chunks. After a crash or an error, the next run continues behind the last chunk.
 
     The last chunk finishes the job. A bad row is rejected and does not fail the job. Raises PermanentError for a
-    bad payload or an unknown data type, and Snooze while an earlier import must finish first, when another transaction
-    holds an entity for too long, or to give way.
+    bad payload or an unknown data type, and Snooze while an earlier import must finish first, or when another
+    transaction holds an entity for too long.
     """
     has_import = False
     try:

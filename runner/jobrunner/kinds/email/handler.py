@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from email.utils import format_datetime
 from typing import Final
 
-from jobrunner.errors import RateLimited, Snooze
+from jobrunner.errors import GaveWay, RateLimited, Snooze
 from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.email.db import EmailMark, mark_email, record_email, record_email_sent
 from jobrunner.kinds.email.headers import header
@@ -47,14 +47,14 @@ def email_send(job: Job, ctx: Context) -> None:
     tally = Tally(mails, may_have_bookmark=len(mails) > 1 and job.releases > 0)
     try:
         _send_all(job, ctx, settings, tally)
-    except Snooze:
+    except Snooze, GaveWay:
         tally.suspend(job, ctx)
         raise
     tally.end(job)
 
 
 def _send_all(job: Job, ctx: Context, settings: SmtpSettings, tally: Tally) -> None:
-    """Serve the recipients, in as many sessions as it takes. Raises Snooze if the job has to wait."""
+    """Serve the recipients, in as many sessions as it takes. Raises Snooze or GaveWay if the job has to wait."""
     pool = session_pool(settings.host, settings.port)
     keep_rule = KeepRule(ctx)
     may_reuse = True

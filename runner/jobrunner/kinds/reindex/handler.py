@@ -23,7 +23,7 @@ def reindex(job: Job, ctx: Context) -> None:
     """Rebuild the search vectors in chunks. After a crash or an error, the next run continues behind the last chunk.
 
     The last chunk finishes the job. Raises PermanentError for a bad payload, and Snooze when another transaction
-    holds a row for too long, or to give way to other jobs or a pause.
+    holds a row for too long.
     """
     size = first_size(job, FIRST_ROWS, CHUNK_SECONDS)
     stuck_since: float | None = None
