@@ -97,10 +97,10 @@ def with_children(verb: str, children: int) -> str:
 
 def pause_effect(kind: str, *, stops_jobs: bool) -> str:
     """Say what a pause does to the running jobs of its kind."""
+    if not stops_jobs:
+        return "Running jobs continue, unless they take a token in each step or chunk."
     if kind == "email_send":
         return "Running jobs stop before their next recipient, and resume when the pause ends."
-    if not stops_jobs:
-        return "Running jobs continue."
     if kind == "outbox_dispatch":
         return "Posting stops within about two seconds. The rest follow when the pause ends."
     return "Running jobs stop after their current chunk, and resume when the pause ends."
