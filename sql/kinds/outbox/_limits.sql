@@ -30,7 +30,7 @@ begin
 end
 $$;
 
--- Returns what stops all posts of a tenant until an operator acts or a pause ends, for each tenant that has an endpoint
+-- Returns what keeps back a tenant's posts until an operator acts or a pause ends, for each tenant that has an endpoint
 -- and that the login may see.
 create or replace function mdm._webhook_holds()
 returns table (tenant_id uuid, reason text)

@@ -19,5 +19,6 @@ $$;
 
 comment on function mdm.list_webhook_holds() is
   'Lists what keeps back the webhooks of each tenant that has an endpoint and that the login may see. The reason is '
-  '"kind disabled", "kind paused", "tenant held" (its max_running or rate is 0) or "rate limited" (more deliveries are '
-  'due than a rate allows now). A tenant can have several. details is NULL, and reserved for later releases.';
+  '"kind disabled" (only its remaining jobs post), "kind paused", "tenant held" (its max_running or rate is 0) or '
+  '"rate limited" (more deliveries are due than a rate allows now). A tenant can have several. details is NULL, and '
+  'reserved for later releases.';

@@ -28,6 +28,7 @@ CAUSES = {
     "kind disabled": lambda conn, _: make_kind(conn, KIND, enabled=False),
     "rate limited": lambda conn, tenant: limit_webhooks(conn, tenant, rps=0.001, burst=1),
 }
+STOPS = ("tenant held", "kind paused")
 PROMISE = re.compile(r"will be sent|are sent again|gets its waiting")
 
 
@@ -54,7 +55,7 @@ def test_pages_and_commands_name_the_hold_and_count_the_backlog(dashboard, guard
     plan(conn)
     CAUSES[reason](conn, tenant)
     monitor = Browser(dashboard).log_in(MONITOR)
-    state = "ok" if reason == "rate limited" else "held"
+    state = "held" if reason in STOPS else "ok"
     for path in ("/webhooks", f"/webhooks?state={state}", f"/jobs?tenant={tenant}"):
         assert f"{endpoint} " in monitor.text(path)
         assert f"{state} {reason} 380" in monitor.text(path)
@@ -67,7 +68,18 @@ def test_pages_and_commands_name_the_hold_and_count_the_backlog(dashboard, guard
     assert HOLDS[reason] in run(guarded.dsn(), "webhooks", "deliveries", str(endpoint))[2]
 
 
-@pytest.mark.parametrize("reason", ["tenant held", "kind paused"])
+@pytest.mark.parametrize("reason", CAUSES)
+def test_only_what_stops_a_running_job_is_shown_as_a_stop(conn, tenant, endpoint, reason):
+    make_events(conn, tenant, 10)
+    job = claim_one(conn, KIND)
+    CAUSES[reason](conn, tenant)
+    is_stopped = not take(conn, job, 1)
+    [shown] = call(conn, "list_webhook_endpoints")
+    assert (shown["state"] == "held") == is_stopped
+    assert HOLDS[reason].startswith("Nothing is sent") == is_stopped
+
+
+@pytest.mark.parametrize("reason", STOPS)
 def test_no_action_promises_a_post(dashboard, guarded, conn, tenant, endpoint, reason):
     CAUSES[reason](conn, tenant)
     admin = Browser(dashboard).log_in(ADMIN)
