@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 import psycopg
-from job_database import HandlerConnection, Transaction, connect
+from job_database import SET_UP, JobConnection, SavepointConnection
 
 CAUGHT_ERRORS = "jobrunner.caught_errors"  # a step that keeps the errors of other steps
 NEEDS_REPAIR = "jobrunner.needs_repair"  # a step that tells a stop for a repair from a death
@@ -46,7 +46,7 @@ class Waiting(BaseException):
 class Attempt:
     """Handlers use `db`, `connect`, `stop`, `step`, `wait` and `progress`, from one thread at a time."""
 
-    def __init__(self, job: Any, db: psycopg.Connection[Any]) -> None:
+    def __init__(self, job: Any, db: JobConnection) -> None:
         self.job = job
         self.connection = db
         self.stop = threading.Event()
@@ -58,20 +58,25 @@ class Attempt:
         self._waits: set[str] = set()
         self._open_steps = 0
         self._must_connect = False
-        self._transaction: Transaction | None = None  # once the handler has used the database
-        self._db: HandlerConnection | None = None
+        self._has_begun = False  # whether the handler has used the database since the last commit
 
     @property
-    def db(self) -> psycopg.Connection[Any]:
+    def db(self) -> JobConnection:
         """The job's transaction, which begins on first use. It commits with the step, or else with the completion."""
-        transaction = self._begin()
-        if self._db is None or self._db.pgconn is not transaction.db.pgconn:
-            self._db = HandlerConnection(self._begin, self._refuse, is_shared=True)
-        return self._db
+        self._check()
+        if not self._has_begun:
+            if self._has_transaction():  # a cursor that the handler has made itself has begun it
+                self.connection.send(SET_UP)
+            else:
+                self._retry(lambda: self.connection.send(SET_UP))
+            self._has_begun = True
+            self.connection.begin = lambda: self.db
+            self.connection.refuse = self._refuse
+        return self.connection
 
-    def connect(self) -> psycopg.Connection[Any]:
-        """Return another connection to the job's transaction, for an ORM. Its rollback spares the writes of `db`."""
-        return HandlerConnection(self._begin, self._refuse, is_shared=False)
+    def connect(self) -> SavepointConnection:
+        """Return a connection for an ORM. Its rollback undoes only its own writes."""
+        return SavepointConnection(lambda: self.db)
 
     def step(self, name: str, work: Callable[[], Any]) -> Any:
         """Call `work` and save its value, unless an earlier run has. Raises StepFailed."""
@@ -98,7 +103,7 @@ class Attempt:
                 saved = self._commit("save_step_text", name, text)
             except Exception as error:
                 self._steps.remove(name)
-                had_transaction = self._transaction is not None
+                had_transaction = self._has_transaction()
                 self._rollback()
                 if had_transaction and self.connection.closed:
                     self._end = ConnectionError(f"step {name!r} has lost its connection: {describe(error)}")
@@ -131,8 +136,8 @@ class Attempt:
     def abort(self) -> None:
         """Tell the handler to stop, end its query, and free its locks."""
         self.stop.set()
-        if transaction := self._transaction:
-            transaction.interrupt()
+        if self._has_begun:
+            self.connection.interrupt()
 
     def run(self, handler: Callable[[Any, Attempt], Any]) -> None:
         try:
@@ -198,23 +203,18 @@ class Attempt:
         self._end = PermanentError(reason)
         return self._end
 
-    def _begin(self) -> Transaction:
-        if self._transaction is None:
-            self._check()
-            self._transaction = self._retry(lambda: Transaction(self.connection))
-        self._check()
-        return self._transaction
+    def _has_transaction(self) -> bool:
+        """A connection that broke under the handler has one: its writes are lost, so the run must fail."""
+        return self._has_begun or not (self._must_connect or self.connection.is_idle())
 
     def _end_reading(self) -> None:
         self._check()
-        if self._transaction:
-            if self.db.execute("select from pg_current_xact_id_if_assigned() x where x is not null").rowcount:
-                raise PermanentError("a later run would repeat a write before a step or wait: put it in a step")
-            if self.db._num_transactions:
-                raise self._refuse("end each transaction() before a step or wait")
-            self._transaction.unlock()
-            self.connection.commit()
-            self._transaction = None
+        if self._has_transaction():
+            self.db.unlock()
+            if self.connection.send("select from pg_current_xact_id_if_assigned() x where x is not null").rowcount:
+                raise self._refuse("a later run would repeat a write before a step or wait: put it in a step")
+            self.connection.send("commit")
+            self._has_begun = False
 
     def _commit(self, function: str, *arguments: Any, is_final: bool = False) -> Any:
         """Call a function, or run a query, with the job's ID and lease number. Commit, and return its value."""
@@ -223,15 +223,15 @@ class Attempt:
 
         def send() -> Any:
             if is_final and self.final_steps:
-                self.connection.execute(SAVE_STEPS, [*key, json.dumps(self.final_steps)])
-            [[value]] = self.connection.execute(query, [*key, *arguments])
-            self.connection.commit()
+                self.connection.send(SAVE_STEPS, [*key, json.dumps(self.final_steps)])
+            [[value]] = self.connection.send(query, [*key, *arguments])
+            self.connection.send("commit")
             return value
 
-        if self._transaction is None:
+        if not self._has_transaction():
             return self._retry(send)
-        self._transaction.unlock()
-        self._transaction = None
+        self.db.unlock()
+        self._has_begun = False
         try:
             return send()  # only once, because nobody can send the handler's writes again
         except psycopg.Error as error:
@@ -244,7 +244,7 @@ class Attempt:
         while True:
             try:
                 if self._must_connect:
-                    self.connection = connect()
+                    self.connection = JobConnection.open()
                     self._must_connect = False
                 return send()
             except psycopg.Error as error:
@@ -255,16 +255,16 @@ class Attempt:
                 logging.warning("job %s: trying again after %s", self.job.id, error)
 
     def _rollback(self) -> None:
-        if self._transaction:
-            self._transaction.forget()
-        self._transaction = None
+        self._has_begun = False
+        self.connection.owner = None
+        self.connection.was_rolled_back = False
         try:
-            self.connection.rollback()
+            self.connection.send("rollback")
         except psycopg.Error:
             self._disconnect()
 
     def _disconnect(self) -> None:
-        self.connection.close()
+        self.connection.disconnect()
         self._must_connect = True
 
 

@@ -74,17 +74,14 @@ export class Attempt {
   }
 
   // The job's transaction begins on first use. It commits with the step, or else with the completion.
-  db: Pool = createPool(
-    async (...query) => {
-      if ((scopes.getStore() ?? this.#scope).turns > 0) throw new Error("await each step and wait before you use db");
-      if (this.#waiting) await never();
-      this.#check();
-      const refuse = (reason: string) => (this.#end = new PermanentError(reason));
-      this.#transaction ??= new Transaction(this.#retry(() => this.#session.begin(true)), refuse);
-      return this.#transaction.query(...query);
-    },
-    () => Boolean(this.#transaction?.open.size),
-  );
+  db: Pool = createPool(async (...query) => {
+    if ((scopes.getStore() ?? this.#scope).turns > 0) throw new Error("await each step and wait before you use db");
+    if (this.#waiting) await never();
+    this.#check();
+    const refuse = (reason: string) => (this.#end = new PermanentError(reason));
+    this.#transaction ??= new Transaction(this.#retry(() => this.#session.begin(true)), refuse);
+    return this.#transaction.query(...query);
+  });
 
   // Calls `work` and saves its value as JSON, unless an earlier run has. Throws StepFailed.
   step = <Value>(name: string, work: () => Value): Promise<Awaited<Value>> =>
@@ -151,6 +148,7 @@ export class Attempt {
   abort(reason: string): void {
     this.#stop.abort(new Error(`the job must stop: ${reason}`));
     if (this.#transaction) this.#session.close();
+    this.#transaction?.close(this.signal.reason);
   }
 
   async run(handler: Handler): Promise<void> {
@@ -217,11 +215,13 @@ export class Attempt {
       if (this.#waiting) await never();
       this.#check();
       if (this.#transaction) {
-        const { rows } = await this.#transaction.query(this, "select pg_current_xact_id_if_assigned() as id");
+        const client = await this.#transaction.unlock();
+        const { rows } = await client.query("select pg_current_xact_id_if_assigned() as id");
         if (rows[0].id) {
-          throw new PermanentError("a later run would repeat a write before a step or wait: put it in a step");
+          this.#end = new PermanentError("a later run would repeat a write before a step or wait: put it in a step");
+          throw this.#end;
         }
-        await (await this.#transaction.unlock()).query("commit");
+        await client.query("commit");
         this.#transaction = undefined;
       }
       return work();
@@ -269,7 +269,7 @@ export class Attempt {
   }
 
   async #rollback(): Promise<void> {
-    await this.#transaction?.last; // a query that is waiting must not come after the rollback
+    await this.#transaction?.close(new Error("the job's transaction was rolled back"));
     this.#transaction = undefined;
     await this.#session.client?.query("rollback").catch(() => this.#session.close());
   }

@@ -3,7 +3,7 @@ import { Client, Pool, type QueryConfig, type QueryResult } from "pg";
 
 const BEGIN = /^\s*(?:begin|start)(?:\s+(?:work|transaction))?(\s[a-z\s,]*)?;?\s*$/i;
 const END = /^\s*(commit|end|rollback|abort)(\s+(work|transaction))?[\s;]*$/i;
-const ROLLBACK = /^\s*(rollback|abort)\b/i;
+const STALL_SECONDS = 10;
 // The first setting ends a query whose connection is closed, except on a Windows server.
 // A commit runs the cursor's query, which fails. So nothing can commit until we have closed that cursor.
 const SET_UP = `
@@ -11,9 +11,7 @@ const SET_UP = `
   set local idle_in_transaction_session_timeout = '15min';
   declare commit_guard cursor with hold for select current_setting('only the worker may commit')`;
 
-type Query = string | QueryConfig;
-type Send = (connection: object, query: Query, values?: unknown[]) => Promise<QueryResult>;
-const textOf = (query: Query) => (typeof query === "string" ? query : query.text);
+type Send = (connection: object, query: string | QueryConfig, values?: unknown[]) => Promise<QueryResult>;
 
 // A connection that is made when it is needed, and again after `close`. By default, it uses the PG* variables.
 export class Session {
@@ -45,96 +43,98 @@ export class Session {
   }
 }
 
-// The job's transaction. It runs the statements of all the handler's connections, one at a time.
+// The job's transaction. As in a pool of one connection, the handler's queries and transactions take turns.
 export class Transaction {
-  open = new Set<object>(); // the connections that have sent `begin`
-  last: Promise<unknown> = Promise.resolve();
-  #owner: object | undefined; // the connection that has the savepoint, until another one sends a statement
-  #error: Error | undefined; // why nothing may commit
   #client: Promise<Client>;
   #refuse: (reason: string) => Error;
+  #line: (() => void)[] = []; // the first one has the turn
+  #owner: object | undefined; // the connection that has sent `begin`, and keeps the turn
+  #stall: NodeJS.Timeout | undefined;
+  #error: Error | undefined; // why nothing more may be sent
 
   constructor(client: Promise<Client>, refuse: (reason: string) => Error) {
     this.#client = client;
     this.#refuse = refuse;
   }
 
-  query: Send = (...query) => {
-    const result = this.last.then(() => this.#send(...query));
-    this.last = result.catch(() => {});
-    return result;
+  query: Send = async (connection, query, values) => {
+    const text = typeof query === "string" ? query : query.text;
+    const isOwner = this.#owner === connection;
+    if (!isOwner) await this.#takeTurn();
+    clearInterval(this.#stall);
+    try {
+      if (!BEGIN.test(text) && !END.test(text)) return await this.#send(query, values);
+      const result = await this.#send(this.#toSavepoint(text, isOwner));
+      this.#owner = isOwner ? undefined : connection;
+      return result;
+    } finally {
+      if (this.#owner === connection) this.#watchForStall();
+      else if (!isOwner || END.test(text)) this.#endTurn();
+    }
   };
 
   // Returns the client, on which the worker may now commit.
   async unlock(): Promise<Client> {
-    await this.last;
-    if (this.#error) throw this.#error;
-    if (this.open.size > 0) throw this.#refuse("end each transaction before a step, a wait or a return");
-    const client = await this.#client;
-    await client.query("close commit_guard");
-    return client;
+    if (this.#owner) throw this.#error ?? this.#refuse("end each transaction before a step, a wait or a return");
+    await this.query(this, "close commit_guard");
+    return this.#client;
   }
 
-  #send: Send = async (connection, query, values) => {
-    const [client, text] = [await this.#client, textOf(query)];
-    const [isOpen, isOwner] = [this.open.has(connection), this.#owner === connection];
-    if (ROLLBACK.test(text) && isOpen && !isOwner) {
-      this.#error ??= new Error("a transaction that overlaps other queries cannot roll back alone: run them in turn");
-      return client.query(""); // so that the handler sees the error that has caused the rollback
+  // Fails the queries that are waiting, and all later ones.
+  async close(error: Error): Promise<void> {
+    this.#error ??= error;
+    clearInterval(this.#stall);
+    for (const wake of this.#line.splice(0)) wake();
+    await this.#client.catch(() => {});
+  }
+
+  #toSavepoint(text: string, isOwner: boolean): string {
+    if (BEGIN.test(text) === isOwner) {
+      throw this.#error ?? this.#refuse("begin and commit must come in pairs: to commit early, use a step");
     }
+    if (/serializable|repeatable/i.test(text)) {
+      throw this.#refuse("a job's transaction is read committed: remove the isolation level, and lock rows instead");
+    }
+    if (/rollback|abort/i.test(text)) return "rollback to savepoint handler; release savepoint handler";
+    if (isOwner) return "release savepoint handler";
+    return `savepoint handler; ${/read\s+only/i.test(text) ? "set transaction read only" : ""}`;
+  }
+
+  async #send(query: string | QueryConfig, values?: unknown[]): Promise<QueryResult> {
+    const client = await this.#client;
     if (this.#error) throw this.#error;
-    if (END.test(text)) {
-      if (!isOpen) throw this.#refuse("commit and rollback need a begin: to commit early, use a step");
-      if (ROLLBACK.test(text)) await client.query("rollback to savepoint handler");
-      if (isOwner) await this.#release(client);
-      this.open.delete(connection);
-      return client.query("");
-    }
-    if (this.#owner && !isOwner) await this.#release(client);
-    if (BEGIN.test(text)) {
-      if (isOpen) throw this.#refuse("begin was sent twice: give each transaction its own db.connect()");
-      if (/serializable|repeatable/i.test(text)) {
-        throw this.#refuse("a job's transaction is read committed: remove the isolation level, and lock rows instead");
-      }
-      await client.query(`savepoint handler; ${/read\s+only/i.test(text) ? "set transaction read only" : ""}`);
-      this.open.add((this.#owner = connection));
-      return client.query("");
-    }
     const result = client.query(query, values);
     await result.catch(() => client.query("")).catch(() => {}); // an error arrives before the transaction's status
-    if (client.getTransactionStatus() !== "I") return result;
-    this.#error = this.#refuse("a query has ended the job's transaction: send begin, commit and rollback alone");
+    if (client.getTransactionStatus() !== "I" || this.#error) return result;
+    this.close(this.#refuse("a query has ended the job's transaction: send begin, commit and rollback alone"));
     throw this.#error;
-  };
+  }
 
-  async #release(client: Client): Promise<void> {
-    await client.query("release savepoint handler");
-    this.#owner = undefined;
+  #takeTurn(): Promise<void> {
+    return new Promise((wake) => {
+      this.#line.push(wake);
+      if (this.#line.length === 1 || this.#error) wake();
+    });
+  }
+
+  #endTurn(): void {
+    this.#line.shift();
+    this.#line[0]?.();
+  }
+
+  // A transaction that awaits a query on another connection would wait for ever.
+  #watchForStall(): void {
+    const reason = "a query waits for an idle transaction: inside a transaction, use tx instead of db";
+    clearInterval(this.#stall);
+    this.#stall = setInterval(() => this.#line.length > 1 && this.close(new Error(reason)), STALL_SECONDS * 1000);
   }
 }
 
 // Returns a pool that opens no connection, and gives all its queries to `send`.
-export function createPool(send: Send, hasOpenTransaction: () => boolean): Pool {
-  let turn = Promise.resolve();
-  const connect = (mustWait: boolean) => {
-    let endTurn = () => {};
-    const query = async (query: Query, values?: unknown[]) => {
-      const isBegin = BEGIN.test(textOf(query));
-      if (mustWait && isBegin) {
-        const previous = turn;
-        endTurn();
-        turn = new Promise((resolve) => (endTurn = resolve));
-        await previous;
-      }
-      const result = send(connection, query, values);
-      if (isBegin) result.catch(endTurn);
-      if (END.test(textOf(query))) result.then(endTurn, endTurn);
-      return result;
-    };
-    const connection = { query, release: () => endTurn() };
-    return connection;
+export function createPool(send: Send): Pool {
+  const connect = () => {
+    const connection: object = { query: (query: string, values?: unknown[]) => send(connection, query, values) };
+    return Object.assign(connection, { release() {} });
   };
-  // The transactions of a Promise.all take turns. One that starts later may be nested, and would wait for ever.
-  const methods = { query: connect(false).query, connect: async () => connect(!hasOpenTransaction()) };
-  return Object.assign(new Pool(), methods);
+  return Object.assign(new Pool(), connect(), { connect: async () => connect() });
 }

@@ -2,15 +2,13 @@
 
 import os
 import socket
-import threading
-from collections.abc import Callable
-from contextlib import suppress
-from typing import Any
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, cast
 
 import psycopg
 from psycopg.rows import namedtuple_row
 
-IDLE = psycopg.pq.TransactionStatus.IDLE
 # The first setting ends a query whose connection is closed, except on a Windows server.
 # A commit runs the cursor's query, which fails. So nothing can commit until we have closed that cursor.
 SET_UP = """
@@ -19,124 +17,160 @@ SET_UP = """
     declare commit_guard cursor with hold for select current_setting('only the worker may commit')"""
 # The transaction has one such lock, and each savepoint in which it has written has another.
 HAS_WRITTEN = "select count(*) > 1 from pg_locks where pid = pg_backend_pid() and locktype = 'transactionid'"
+# A pooler may support neither prepared statements nor session settings.
+OPTIONS: dict[str, Any] = {"row_factory": namedtuple_row, "prepare_threshold": None}
 
 
-def connect(dsn: str = "", autocommit: bool = False) -> psycopg.Connection[Any]:
-    dsn = dsn or os.environ["JOBRUNNER_DSN"]
-    # A pooler may support neither prepared statements nor session settings.
-    db = psycopg.connect(dsn, autocommit=autocommit, row_factory=namedtuple_row, prepare_threshold=None)
+def connect(dsn: str = "") -> psycopg.Connection[Any]:
+    db = psycopg.connect(dsn or os.environ["JOBRUNNER_DSN"], autocommit=True, **OPTIONS)
     db.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
     return db
 
 
-class Transaction:
-    """The job's transaction. It runs the statements of all the handler's connections."""
+def in_turn(method: Callable[..., Any]) -> Any:
+    def call(cursor: HandlerCursor, *arguments: Any, **options: Any) -> Any:
+        db = cast(JobConnection, cursor.connection)
+        db.use(cursor.user)
+        try:
+            return method(cursor, *arguments, **options)
+        finally:
+            if db.is_idle():
+                raise db.refuse("a query has ended the job's transaction: use attempt.db.transaction() instead")
 
-    def __init__(self, db: psycopg.Connection[Any]) -> None:
-        db.execute(SET_UP)
-        self.db = db
-        self._owner: object = None  # the connection that has the savepoint, until another one sends a statement
-        self._overlapped: set[object] = set()  # those that have lost the savepoint of their writes
-        self._error: Exception | None = None  # why nothing may commit
-        self._lock = threading.Lock()
-        self._socket = socket.socket(fileno=socket.dup(db.fileno()))
-        self._socket_lock = threading.Lock()
+    return call
 
-    def use(self, connection: object) -> None:
-        if self._error:
-            raise self._error
-        with self._lock:
-            if self._owner is not connection:
-                if self._owner and self.db.execute(HAS_WRITTEN).fetchone() == (True,):
-                    self._overlapped.add(self._owner)
-                self._release()
-                self.db.execute("savepoint handler")
-                self._owner = connection
 
-    def commit(self, connection: object) -> None:
-        with self._lock:
-            if self._owner is connection:
-                self._release()
-            self._overlapped.discard(connection)
+class HandlerCursor(psycopg.Cursor[Any]):
+    user: SavepointConnection | None = None
+    execute = in_turn(psycopg.Cursor.execute)
+    executemany = in_turn(psycopg.Cursor.executemany)
+    copy = in_turn(psycopg.Cursor.copy)
+    stream = in_turn(psycopg.Cursor.stream)
 
-    def rollback(self, connection: object) -> None:
-        if connection in self._overlapped:  # not raised here, where it would hide the cause of the rollback
-            self._error = RuntimeError("writes that overlap other queries cannot roll back alone: commit them first")
-        # The garbage collector rolls back an abandoned session at any moment, even while this thread has the lock.
-        elif self._owner is connection and self._lock.acquire(blocking=False):
-            try:
-                if self._owner is connection:
-                    self.db.execute("rollback to savepoint handler")
-                    self._release()
-            finally:
-                self._lock.release()
 
-    def unlock(self) -> None:
-        """Let the worker commit."""
-        if self._error:
-            raise self._error
-        self.forget()
-        self.db.execute("close commit_guard")
+class JobConnection(psycopg.Connection[Any]):
+    """A slot's connection. The worker uses `send`, and psycopg's methods are the handler's, so they commit nothing."""
 
-    def forget(self) -> None:
-        """Leave the worker's connection alone from now on."""
-        with self._lock, self._socket_lock:
-            self._owner = None
-            self._socket.close()
+    begin: Callable[[], object]  # the attempt sets these two
+    refuse: Callable[[str], Exception]
+    owner: SavepointConnection | None = None  # it has the savepoint
+    open_blocks = 0
+    was_rolled_back = False
+    _socket: socket.socket
+
+    @classmethod
+    def open(cls) -> JobConnection:
+        db = cls.connect(os.environ["JOBRUNNER_DSN"], cursor_factory=HandlerCursor, **OPTIONS)
+        psycopg.Connection.set_isolation_level(db, psycopg.IsolationLevel.READ_COMMITTED)
+        db._socket = socket.socket(fileno=socket.dup(db.fileno()))
+        return db
+
+    def send(self, query: Any, arguments: Any = None) -> psycopg.Cursor[Any]:
+        return psycopg.Cursor(self, row_factory=namedtuple_row).execute(query, arguments)
+
+    def is_idle(self) -> bool:
+        return self.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
 
     def interrupt(self) -> None:
         """End the query and the transaction. Unlike closing the connection, this is safe in another thread."""
-        with self._socket_lock, suppress(OSError):
+        with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
-    def _release(self) -> None:
-        if self._owner:
-            self.db.execute("release savepoint handler")
-        self._owner = None
+    def disconnect(self) -> None:
+        self._socket.close()
+        super().close()
 
+    def use(self, user: SavepointConnection | None = None) -> None:
+        """Prepare for a statement of `user`, or else of this connection."""
+        self.begin()
+        if self.was_rolled_back:
+            raise self.refuse("attempt.db cannot roll back: use its transaction(), or attempt.connect()")
+        if self.owner and self.owner.was_rolled_back:
+            self.send("rollback to savepoint handler")
+            self.release()
+        if self.owner and self.owner is not user:
+            if self.send(HAS_WRITTEN).fetchone() == (True,):
+                raise self.refuse("end each transaction before you use another connection, a step, a wait or return")
+            self.release()
+        if user and not self.owner:
+            self.send("savepoint handler")
+            user.was_rolled_back = False
+            self.owner = user
 
-class HandlerConnection(psycopg.Connection[Any]):
-    """Shares the worker's connection. `commit` and `rollback` concern only its own statements, and commit nothing."""
+    def release(self) -> None:
+        self.send("release savepoint handler")
+        self.owner = None
 
-    def __init__(self, begin: Callable[[], Transaction], refuse: Callable[[str], Exception], is_shared: bool) -> None:
-        self._begin, self._refuse, self._is_shared = begin, refuse, is_shared
-        self._transaction = begin()
-        super().__init__(self._transaction.db.pgconn, namedtuple_row)
-        self.prepare_threshold = None
+    def unlock(self) -> None:
+        """Let the worker commit."""
+        self.use()
+        if self.open_blocks:
+            raise self.refuse("end each transaction() before a step or wait")
+        self.send("close commit_guard")
 
-    def wait(self, *arguments: Any, **options: Any) -> Any:
-        """psycopg sends everything through this method."""
-        self._transaction = self._begin()
-        self._transaction.use(self)
+    def cursor(self, *arguments: Any, user: SavepointConnection | None = None, **options: Any) -> Any:
+        self.use(user)
+        cursor = super().cursor(*arguments, **options)
+        if isinstance(cursor, HandlerCursor):
+            cursor.user = user
+        return cursor
+
+    @contextmanager
+    def transaction(self, *arguments: Any, **options: Any) -> Iterator[Any]:
+        self.use()
+        self.open_blocks += 1
         try:
-            return super().wait(*arguments, **options)
+            with super().transaction(*arguments, **options) as block:
+                yield block
+                self.use()
         finally:
-            if self.info.transaction_status == IDLE:
-                raise self._refuse("a query has ended the job's transaction: call commit() or rollback() instead")
+            self.owner = None  # the block's end has ended the savepoints inside it
+            self.open_blocks -= 1
 
     def commit(self) -> None:
-        self._transaction.commit(self)
+        """The writes commit with the step or job."""
 
     def rollback(self) -> None:
-        self._transaction.rollback(self)
+        self.was_rolled_back = True  # refused later, so as not to hide the error that has caused the rollback
 
     def close(self) -> None:
-        if not self.closed:
-            self.rollback()
-
-    def __del__(self, _: Any = None) -> None:
-        """The worker closes the real connection."""
+        """The worker closes the connection."""
 
     def set_autocommit(self, value: bool) -> None:
         if value:
-            raise self._refuse("a job's writes commit with the job: remove autocommit, or use a step")
+            raise self.refuse("a job's writes commit with the job: remove autocommit and pool_pre_ping")
 
     def set_isolation_level(self, value: psycopg.IsolationLevel | None) -> None:
         if value not in (None, psycopg.IsolationLevel.READ_COMMITTED):
-            raise self._refuse("a job's transaction is read committed: remove the isolation level, and lock rows")
+            raise self.refuse("a job's transaction is read committed: remove the isolation level, and lock rows")
 
-    def add_notice_handler(self, callback: Callable[[psycopg.errors.Diagnostic], None]) -> None:
-        """SQLAlchemy calls this first. It rolls back whenever a session ends, which would undo the others' writes."""
-        if self._is_shared and callback.__module__.startswith("sqlalchemy"):
-            raise self._refuse("SQLAlchemy cannot share attempt.db: pass creator=attempt.connect to create_engine")
-        super().add_notice_handler(callback)
+
+class SavepointConnection:
+    """A DB-API connection whose transactions are savepoints on the job's connection."""
+
+    __slots__ = ("_db", "_get_db", "was_rolled_back")  # so that setting anything else is an error
+    autocommit = property(lambda _: False, lambda self, value: self._db.set_autocommit(value))
+    isolation_level = property(lambda _: None, lambda self, value: self._db.set_isolation_level(value))
+    info = property(lambda self: self._db.info)
+    closed = broken = property(lambda self: self._db.closed)
+
+    def __init__(self, get_db: Callable[[], JobConnection]) -> None:
+        self._get_db = get_db
+        self._db = get_db()
+        self.was_rolled_back = False
+
+    def cursor(self, *arguments: Any, **options: Any) -> Any:
+        self._db = self._get_db()  # a new one after an outage
+        return self._db.cursor(*arguments, user=self, **options)
+
+    def commit(self) -> None:
+        if self._db.owner is self and not self.was_rolled_back:
+            self._db.release()
+
+    def rollback(self) -> None:
+        self.was_rolled_back = True  # sent later, because the garbage collector may call this during a query
+
+    close = rollback
+
+    def add_notice_handler(self, _: object) -> None:
+        """SQLAlchemy calls this."""

@@ -14,7 +14,7 @@ from typing import Any
 
 import psycopg
 from attempt import SAVE_STEPS, Attempt
-from job_database import connect
+from job_database import JobConnection, connect
 
 from handlers import HANDLERS
 
@@ -28,14 +28,14 @@ listening, claim_now, beat_now = threading.Event(), threading.Event(), threading
 
 def work() -> None:
     """Run one job after another."""
-    db = connect()
+    db = JobConnection.open()
     was_busy = False
     try:
         while not stopping.is_set() and not db.closed:
             claim_now.clear()
-            job = db.execute("select * from mdm.claim_job(%s, %s)", [WORKER_ID, list(HANDLERS)]).fetchone()
+            job = db.send("select * from mdm.claim_job(%s, %s)", [WORKER_ID, list(HANDLERS)]).fetchone()
             if job is None:
-                db.commit()
+                db.send("commit")
                 if was_busy:  # the last job may have ended a wait
                     beat_now.set()
                 claim_now.wait(1)
@@ -47,12 +47,12 @@ def work() -> None:
                     db = attempt.connection  # a new one after an outage
             was_busy = job is not None
     finally:
-        db.close()
+        db.disconnect()
 
 
 def run(attempt: Attempt) -> None:
     try:
-        attempt.connection.commit()
+        attempt.connection.send("commit")
     except psycopg.Error:  # the claim may have committed even so
         attempt.report("release_job")
         raise
@@ -83,7 +83,7 @@ def heartbeat(db: psycopg.Connection[Any], kinds: tuple[str, ...] = tuple(HANDLE
 
 
 def keep_alive() -> None:
-    with connect(autocommit=True) as db:
+    with connect() as db:
         while not stopped.is_set():
             beat_now.clear()
             heartbeat(db)
@@ -92,7 +92,7 @@ def keep_alive() -> None:
 
 def listen() -> None:
     """Start jobs and stop handlers at once. Without this, both take up to a second."""
-    with connect(os.environ.get("JOBRUNNER_LISTEN_DSN", ""), autocommit=True) as db:
+    with connect(os.environ.get("JOBRUNNER_LISTEN_DSN", "")) as db:
         [[pid]] = db.execute("select pg_backend_pid()")
         if pid == db.info.backend_pid:  # a pooler makes up its own, and may not pass notifications on
             db.execute("listen mdm_jobs")
@@ -128,7 +128,7 @@ def join(threads: list[threading.Thread], seconds: float, gives_up: Callable[[],
 
 
 def main() -> None:
-    with connect(autocommit=True) as db:
+    with connect() as db:
         heartbeat(db)
     signals = []
     for number in signal.SIGINT, signal.SIGTERM:
@@ -147,7 +147,7 @@ def main() -> None:
     for attempt in unfinished.values():
         attempt.abort()
     join(slots + helpers, 2)  # lets handlers clean up
-    with connect(autocommit=True) as db:
+    with connect() as db:
         with db.transaction():  # gives their attempts back
             job_ids = [each.job.id for each in unfinished.values()]
             db.execute("select mdm.release_jobs(%s, %s)", [job_ids, list(unfinished)])

@@ -6,7 +6,7 @@ import type { Pool } from "pg";
 import type { Handler, Job } from "./attempt.ts";
 
 type Action = [verb: string, ...rest: any[]];
-type Run = (query: string) => Promise<unknown>;
+type Run = ((query: string) => Promise<unknown>) & { nest?: (work: Work) => Promise<unknown> };
 type Work = (run: Run) => Promise<unknown>;
 
 const FOLDER = process.env.WORKER_FOLDER;
@@ -51,23 +51,36 @@ export const gated: Handler = async (job, { db }) => {
   while (!fs.existsSync(`${FOLDER}/${job.payload.gate}`)) await sleep(50);
 };
 
+// For libraries whose users write their own savepoints.
+const withSavepoints = (run: Run): Run =>
+  Object.assign(run, {
+    async nest(work: Work) {
+      await run("savepoint inner_one");
+      await work(run).catch((error) => run("rollback to savepoint inner_one").then(() => Promise.reject(error)));
+    },
+  });
+
 // Each runs `work` in a transaction, as that library's users would.
 const LIBRARIES: Record<string, (db: Pool, work: Work, level?: "serializable" | "read committed") => Promise<unknown>> = {
   async drizzle(db, work, isolationLevel) {
     const { drizzle } = await import("drizzle-orm/node-postgres");
     const options = isolationLevel && { isolationLevel };
-    return drizzle({ client: db }).transaction((tx) => work((query) => tx.execute(query)), options);
+    const through = (tx: any): Run =>
+      Object.assign((query: string) => tx.execute(query), {
+        nest: (work: Work) => tx.transaction((inner: unknown) => work(through(inner))),
+      });
+    return drizzle({ client: db }).transaction((tx) => work(through(tx)), options);
   },
   async kysely(db, work, level) {
     const { Kysely, PostgresDialect, sql } = await import("kysely");
     const builder = new Kysely({ dialect: new PostgresDialect({ pool: db }) }).transaction();
-    return (level ? builder.setIsolationLevel(level) : builder).execute((tx) => work((query) => sql.raw(query).execute(tx)));
+    return (level ? builder.setIsolationLevel(level) : builder).execute((tx) => work(withSavepoints((query) => sql.raw(query).execute(tx))));
   },
   async pg(db, work, level) {
     const client = await db.connect();
     try {
       await client.query(level ? `BEGIN ISOLATION LEVEL ${level};` : "BEGIN");
-      await work((query) => client.query(query));
+      await work(withSavepoints((query) => client.query(query)));
       await client.query("COMMIT");
     } catch (error) {
       await client.query("ROLLBACK");
@@ -87,6 +100,7 @@ export const script: Handler = (job, { db, signal, step, wait, progress }) => {
     write: async (text) => void (await run(insert(job, text))),
     sql: async (query) => void (await run(query)),
     transaction: (actions, level) => LIBRARIES[job.payload.library]!(db, (run) => follow(actions, run), level ?? undefined),
+    nested: (actions) => run.nest!((run) => follow(actions, run)),
     direct: (actions) => follow(actions, direct),
     step: (name, actions) => step(name, () => follow(actions, run)),
     wait: async (name, item, timeout) => (await wait(name, [item], timeout))[0]?.result,

@@ -59,27 +59,43 @@ def gated(job, attempt):
 
 @contextmanager
 def transaction(attempt, library, level):
-    """Yield a function that runs a query in a transaction, as that library's users would."""
+    """Open a transaction as that library's users would. Yield functions that run a query and nest a transaction."""
     if library.startswith("sqlalchemy"):
         creator = attempt.connect if library == "sqlalchemy" else lambda: attempt.db
-        engine = sqlalchemy.create_engine("postgresql+psycopg://", creator=creator, isolation_level=level)
+        options = {"creator": creator, "isolation_level": level, "use_native_hstore": False}
+        engine = sqlalchemy.create_engine("postgresql+psycopg://", **options)
         with sqlalchemy.orm.Session(engine) as session, session.begin():
-            yield lambda query: session.execute(sqlalchemy.text(query))
+            yield (lambda query: session.execute(sqlalchemy.text(query))), session.begin_nested
         return
-    db = attempt.db
+    db = attempt.connect() if library == "psycopg with commit()" else attempt.db
     if level:
         db.isolation_level = psycopg.IsolationLevel[level.upper().replace(" ", "_")]
     if library == "psycopg":
         with db.transaction():
-            yield db.execute
-    else:
-        db.commit()  # as on any connection, a rollback goes back to the last commit
-        with db:  # calls commit() or rollback(), and close()
-            yield db.execute
+            yield db.execute, db.transaction
+        return
+    try:
+        yield db.cursor().execute, lambda: savepoint(db.cursor())
+        db.commit()
+    except Exception:
+        db.rollback()
+        raise
+
+
+@contextmanager
+def savepoint(cursor):
+    cursor.execute("savepoint inner_one")
+    try:
+        yield
+    except Exception:
+        cursor.execute("rollback to savepoint inner_one")
+        raise
 
 
 def script(job, attempt):
     """Follow the actions in the payload; scripts.py describes them."""
+
+    nests = []
 
     def direct(query):
         attempt.db.execute(query)
@@ -97,8 +113,12 @@ def script(job, attempt):
             case "sql", query:
                 run(query)
             case "transaction", actions, level:
-                with transaction(attempt, job.payload["library"], level) as inside:
+                with transaction(attempt, job.payload["library"], level) as (inside, nest):
+                    nests.append(nest)
                     follow(actions, inside)
+            case "nested", actions:
+                with nests[-1]():
+                    follow(actions, run)
             case "direct", actions:
                 return follow(actions, direct)
             case "step", name, actions:

@@ -2,8 +2,9 @@
 
 An action is a verb with its arguments. `write` and `sql` use the job's transaction, and `try` catches any error.
 `note`, `pause` and `raise once` add their text to a file, as an outside effect. A pause ends when the test or a stop
-signal says so, and `hang` never ends. `transaction` uses the library that the payload names, and `direct` bypasses it.
-The value of the last action is the result. NUL in a text stands for that character.
+signal says so, and `hang` never ends. `transaction` uses the library that the payload names, `nested` opens
+another through it, and `direct` bypasses it. The value of the last action is the result.
+NUL in a text stands for that character.
 """
 
 from dataclasses import dataclass, field
@@ -41,6 +42,10 @@ def catch(action, *otherwise):
 
 def transaction(*actions, level=None):
     return ["transaction", actions, level]
+
+
+def nested(*actions):
+    return ["nested", actions]
 
 
 SLEEP = wait("sleep", {"sleep": "0s"})
@@ -126,7 +131,7 @@ TRANSACTIONS = {
         [step("a", write("a"), catch(transaction(write("lost"), ["raise", "no"])), write("b"))], writes=["a", "b"]
     ),
     "one inside another rolls back alone": Script(
-        [transaction(write("a"), catch(transaction(write("lost"), BAD_SQL)), transaction(write("b")), write("c"))],
+        [transaction(write("a"), catch(nested(write("lost"), BAD_SQL)), nested(write("b")), write("c"))],
         writes=["a", "b", "c"],
     ),
     "a swallowed error inside it fails the attempt": Script(
