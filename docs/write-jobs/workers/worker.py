@@ -128,11 +128,11 @@ def join(threads: list[threading.Thread], seconds: float, gives_up: Callable[[],
 
 
 def main() -> None:
-    with connect() as db:
-        heartbeat(db)
     signals = []
-    for number in signal.SIGINT, signal.SIGTERM:
-        signal.signal(number, lambda number, _: signals.append(number))
+    with connect() as db:
+        for number in signal.SIGINT, signal.SIGTERM:
+            signal.signal(number, lambda number, _: signals.append(number))
+        heartbeat(db)
     # Two for heartbeats, so that one goes on while the other does slow maintenance.
     helpers = [start(task, stopped) for task in (keep_alive, keep_alive, listen)]
     slots = [start(work, stopping) for _ in range(SLOTS)]

@@ -113,9 +113,11 @@ export async function runDue(session = new Session()): Promise<void> {
 
 async function main(): Promise<never> {
   const session = new Session();
+  await session.connect();
+  const firstSignal = signalled.next();
+  for (const name of ["SIGINT", "SIGTERM"]) process.on(name, () => signalled.ring());
   await heartbeat(session);
   session.close();
-  for (const name of ["SIGINT", "SIGTERM"]) process.on(name, () => signalled.ring());
   setInterval(() => [claimNow, beatNow, tick].forEach((bell) => bell.ring()), 1000);
   const helpers = [
     repeat(keepAlive, () => stopped),
@@ -124,7 +126,7 @@ async function main(): Promise<never> {
   ];
   const slots = Array.from({ length: SLOTS }, () => repeat(work, () => stopping));
 
-  await signalled.next();
+  await firstSignal;
   stopping = true;
   console.error(`stopping: running jobs have ${GRACE_SECONDS} seconds, or until a second signal`);
   await Promise.race([Promise.all(slots), sleep(GRACE_SECONDS * 1000), signalled.next()]);
