@@ -30,7 +30,7 @@ $$;
 
 -- Returns a condition that only holds if a staged row has a plain value, or none, for each of these attributes.
 -- It is much quicker than a query over the row's cells. It misses rare plain values, such as 29 February, and
--- is NULL for a huge number of attributes.
+-- is NULL for a huge number of attributes. It takes 12.0 for an integer, which is only good enough for comparing.
 create or replace function mdm._plain_condition(p_keys text[], p_conversions text[])
 returns jsonpath
 language plpgsql

@@ -136,6 +136,25 @@ def test_blank_keeps_the_value_of_an_attribute_that_was_deleted_after_the_upload
     assert entities(conn, acme) == {"a": {"name": "Anvil", "price": 2}}
 
 
+def test_blank_keeps_the_value_of_an_attribute_that_is_deleted_between_chunks(conn, acme):
+    load(conn, "code,name,price\na,Anvil,1\n")
+    import_id = stage(conn, "code,name,price\na,,2\nb,,3\n")
+    claimed = claimed_import(conn)
+    chunk(conn, claimed)
+    conn.execute("delete from mdm.ddm_entity_type_attribute where attribute_key = 'name'")
+    run_chunks(conn, claimed)
+    assert entities(conn, acme) == {"a": {"name": "Anvil", "price": 1}}
+    assert outcomes(conn, import_id) == [("rejected", "name is not an attribute of the type")] * 2
+
+
+def test_integer_that_is_corrected_before_the_job_is_stored_without_decimals(conn, acme, thing):
+    add_attribute(conn, thing, "stock", "integer")
+    stage(conn, "code,stock\na,120\n")
+    conn.execute("""update mdm.aa_import_row set attributes = '{"stock": 12.0}'""")
+    run_chunks(conn, claimed_import(conn))
+    assert value(conn, "select attributes ->> 'stock' from mdm.ddm_entity") == "12"
+
+
 def test_nothing_is_stored_on_the_readers_word(conn, acme):
     import_id = stage(conn, "code,day\na,2021-02-28\n")
     conn.execute("""update mdm.aa_import_row set attributes = '{"day": "2021-02-30"}'""")
