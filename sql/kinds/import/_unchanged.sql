@@ -103,7 +103,7 @@ begin
       end as entity_id,
       case when c_has_references then e.attributes end as attributes
     from (
-      select o.row_no, o.entity_key::text, mdm._unpack(o.attributes) as attributes
+      select o.row_no::int, o.entity_key::text, mdm._unpack(o.attributes) as attributes
       from mdm.aa_import_row o
       where o.import_id = p_import.id
         and o.row_no > p_import.last_row_no
