@@ -136,7 +136,7 @@ def test_job_under_a_rate_of_0_is_promised_no_time(conn: Connection) -> None:
         limit(conn, tenant_id, rps=rps)
         [reason] = [each for each in call(conn, "explain_job", job_id=job_id) if each["reason"] == "not due"]
         assert (reason["until"] is None) == is_held
-        assert ("its tenant's rate is 0" in reason["detail"]) == is_held
+        assert ("its tenant's rate limit is 0" in reason["detail"]) == is_held
 
 
 @pytest.mark.parametrize("rps", [None, 5])
