@@ -94,7 +94,8 @@ def test_cleared_dump_tries_no_delivery_to_productions_endpoint(pg_server, produ
     code, _, log = run(as_worker(empty_dsn), "--kinds", "outbox_dispatch", "--drain")
 
     assert code == 0, log
-    assert value(conn, "select array_agg(status::text) from mdm.aa_job where job_kind = 'outbox_dispatch'") == ["done"]
+    statuses = value(conn, "select array_agg(status::text) from mdm.aa_job where job_kind = 'outbox_dispatch'")
+    assert statuses == ["done", "done"], "the new event's job, and the one that a starting runner enqueues"
     assert value(conn, "select count(*) from mdm.aa_webhook_delivery") == 0
     assert value(conn, "select paused from mdm.v_job_schedule")
 
