@@ -3,8 +3,10 @@
 An application that only enqueues imports nothing of the runner here, and no driver but its own.
 """
 
-from jobrunner.app import HandlerSettings, Jobs
-from jobrunner.bulk import BulkContext, BulkKind
+from jobrunner.api.app import HandlerSettings, Jobs
+from jobrunner.api.bulk import BulkContext, BulkKind
+from jobrunner.api.kind import Kind
+from jobrunner.api.status import DeadJob, JobCounts, JobStatus, JobWait, ScheduleStatus
 from jobrunner.context import AsyncContext, Chunk, Context, Signal
 from jobrunner.errors import (
     Cancelled,
@@ -20,11 +22,9 @@ from jobrunner.errors import (
     WaitFailed,
     WaitOutcome,
 )
-from jobrunner.job import Job
-from jobrunner.kind import Kind
-from jobrunner.requirements import needs
-from jobrunner.settings import LimitSettings, Options, Settings, SharedLimit
-from jobrunner.status import DeadJob, JobCounts, JobStatus, JobWait, ScheduleStatus
+from jobrunner.model.job import Job
+from jobrunner.model.requirements import needs
+from jobrunner.model.settings import LimitSettings, Options, Settings, SharedLimit
 
 __all__ = [
     "AsyncContext",

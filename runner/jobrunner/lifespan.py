@@ -11,10 +11,10 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from typing import Any, Final
 
 from jobrunner.errors import JobrunnerError
-from jobrunner.job import traits_of
-from jobrunner.platforms import SIGNAL_CHECK_SECONDS
+from jobrunner.model.job import traits_of
+from jobrunner.process.platforms import SIGNAL_CHECK_SECONDS
 from jobrunner.util.signatures import signature_of
-lazy from jobrunner.shared_loop import shared_loop
+lazy from jobrunner.process.shared_loop import shared_loop
 
 USAGE: Final = "@jobs.lifespan takes a function without parameters that yields once, where the jobs are to run"
 

@@ -1,5 +1,5 @@
 -- Tells operators when the jobs of a silent runner will return. The rules are those of recover_stale_jobs, and are in
--- execution/_gone_runners.sql.
+-- execution/runners/_gone_runners.sql.
 
 -- Returns when each of these running jobs becomes stale, and from when it can be recovered early (NULL = not at all).
 -- With needs_witness, that also takes another runner.

@@ -1,7 +1,7 @@
 -- Divides a tenant's slots in a shared limit among the "members", the kinds that have joined that limit. The tenant has
 -- a separate queue of waiting jobs in each member. A waiting job is "parked" (hidden from claims, see _parking.sql)
--- until it is woken. These functions only read. claim/_member_turns.sql divides the slots that a shared limit has for
--- all tenants together.
+-- until it is woken. These functions only read. claim/limits/_member_turns.sql divides the slots that a shared limit
+-- has for all tenants together.
 --
 -- When a slot becomes free, one member is drawn at random from those that have a parked job at the best priority, and
 -- that member's job is woken. The slot is then reserved for the woken job, but only against jobs that have not waited

@@ -1,6 +1,6 @@
 -- Parks and wakes the jobs that wait for their "predecessor": the previous job with their idempotency key. If both ran
--- at once, the older job could finish last, and overwrite the newer one's work. claim/_generations.sql decides which
--- jobs have to wait.
+-- at once, the older job could finish last, and overwrite the newer one's work. claim/keys/_generations.sql decides
+-- which jobs have to wait.
 --
 -- Such a job is parked like one that waits for a lock key (_parking.sql), and limited_by names its predecessor. Only
 -- the sweep (_sweep.sql) wakes it, so that the end of an attempt never has to look for a successor. Writes aa_job.

@@ -1,7 +1,7 @@
 -- Finds and ends the delays of jobs that a provider has throttled repeatedly, as with HTTP 429. Such a job can get a
--- delay of its own, beyond the cool-down that pauses the other jobs too. execution/_throttling.sql explains and sets
--- those delays. The table aa_job_refusal has a row for each throttled job, which describes the last time that it was
--- throttled. Writes aa_job and aa_job_refusal.
+-- delay of its own, beyond the cool-down that pauses the other jobs too. execution/limits/_throttling.sql explains and
+-- sets those delays. The table aa_job_refusal has a row for each throttled job, which describes the last time that it
+-- was throttled. Writes aa_job and aa_job_refusal.
 
 -- Returns the rows of aa_job_refusal for a kind's throttled jobs that are still waiting for their own delay to end.
 -- A delay counts only while the job's available_at still equals the end of the delay. So it is void once anything else,

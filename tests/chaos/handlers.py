@@ -15,7 +15,7 @@ import psycopg
 from chaos.kinds import BRANCHES, CHUNKS, STORM, WINDOWS, WORKFLOWS
 from jobrunner import BulkContext, Jobs, Signal
 from jobrunner.errors import PermanentError, RateLimited, Snooze
-from jobrunner.job import Context, Handler, Job
+from jobrunner.model.job import Context, Handler, Job
 
 MARKS = Path(os.environ["CHAOS_MARKS"])
 INSERT = "insert into public.effect (job_id, part, pid) values (%s, %s, %s)"

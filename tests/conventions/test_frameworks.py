@@ -10,7 +10,7 @@ from filerules import for_each_file
 from servers.cluster import ROOT
 
 PACKAGE = ROOT / "runner" / "jobrunner"
-SEAM = {"integrations", "frameworks.py", "django", "celery", "web/flask.py"}  # the last mounts the dashboard
+SEAM = {"integrations", "client/frameworks.py", "django", "celery", "web/flask.py"}  # the last mounts the dashboard
 CORE = sorted(path for path in PACKAGE.rglob("*.py") if not any(path.is_relative_to(PACKAGE / each) for each in SEAM))
 FRAMEWORKS = {"celery", "django", "eventlet", "flask", "gevent", "opentelemetry", "sentry_sdk", "sqlalchemy"}
 NOT_LIBRARIES = {*sys.stdlib_module_names, "jobrunner", "sitecustomize", "__main__"}

@@ -14,10 +14,9 @@ from hostplatform.database import NORD, CommandError, running_platform
 from hostplatform.manual import PAGES, recipes, sections
 from hostplatform.owner import grant_on_all_tables, proposed_changes, reflect
 from jobrunner import schema
-from jobrunner.db.plan import roles
 from jobrunner.errors import SchemaError
 from jobrunner.kinds import HANDLERS
-from jobrunner.schema.plan import plan
+from jobrunner.schema.plan import plan, roles
 from runnerkit import run
 
 PAGE = PAGES / "new-platform.md"

@@ -9,8 +9,10 @@ import pytest
 from devkit.aging import TENANTS, TRAFFIC
 from factories.floors import old_snapshot, report_old_snapshot, survey
 from factories.jobs import claim_one, enqueue, value
+from jobrunner.admin.queries import dashboard
 from jobrunner.db.call import Call, nothing
-from jobrunner.db.queries import dashboard, maintenance, metrics, process, producer, worker
+from jobrunner.db.queries import maintenance, process, producer, worker
+from jobrunner.worker.metrics import queries as metrics
 from planner.clock import HISTORY, KINDS, NOT_BY_THE_CLOCK, pass_minutes
 from planner.plans import NEITHER_SWEEP_NOR_SURVEY, buffers
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jobrunner.client.granted import GRANT
+from jobrunner.api.granted import GRANT
 
 
 @pytest.fixture

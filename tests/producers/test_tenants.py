@@ -13,7 +13,7 @@ from drivers import ASYNC, SYNC, url
 from factories.jobs import enqueue, job, make_job, make_kind, make_tenant, refused, rows, value
 from installed import bind_to_tenant
 from jobrunner import Jobs, ScheduleError, Signal, UncommittedJobWarning
-from jobrunner.client.granted import GRANT
+from jobrunner.api.granted import GRANT
 from runnerkit import drain
 from servers.cluster import ROOT
 

@@ -22,7 +22,7 @@ from drivers import (
 )
 from factories.jobs import Connection, job, make_kind, make_tenant, rows, value
 from jobrunner import Jobs
-from jobrunner.settings import COLUMNS, Options, Settings
+from jobrunner.model.settings import COLUMNS, Options, Settings
 
 jobs = Jobs()
 

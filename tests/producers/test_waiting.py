@@ -9,7 +9,7 @@ from drivers import ASYNC, SYNC
 from factories.jobs import call, claim_one, enqueue, finish, make_job
 from incli import run
 from jobrunner import Jobs
-from jobrunner.client.polling import Pauses
+from jobrunner.api.polling import Pauses
 
 jobs = Jobs()
 

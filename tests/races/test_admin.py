@@ -28,9 +28,9 @@ from factories.jobs import (
     violations,
 )
 from factories.outbox import compact, make_endpoint, make_event
+from jobrunner.admin.queries.confirmed import each_if_unchanged
+from jobrunner.admin.queries.operator import discard_job
 from jobrunner.db.call import send
-from jobrunner.db.queries.confirmed import each_if_unchanged
-from jobrunner.db.queries.operator import discard_job
 from sessions import Connection, background, result, results, sqlstate, together, wait_until_blocked
 
 Session = Callable[..., Connection]

@@ -13,7 +13,7 @@ from factories.jobs import Connection, Row, rows
 from jobrunner.celery import attach
 from jobrunner.deploy.registration import register
 from jobrunner.errors import DamagedError
-from jobrunner.selection import choose
+from jobrunner.model.selection import choose
 from jobrunner.worker.config import Mode
 from runnerkit import Command, drain, jobrunner, run
 

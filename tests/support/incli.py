@@ -7,7 +7,7 @@ from typing import IO
 from unittest.mock import patch
 
 from jobrunner.cli import main as cli
-from jobrunner.logs import logger
+from jobrunner.process.logs import logger
 
 
 def run(dsn: str, *arguments: str, stdin: IO[str] | None = None) -> tuple[int, str, str]:

@@ -18,9 +18,9 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from jobrunner.db.connect import Target
-from jobrunner.job import Handler
-from jobrunner.metrics.meter import Meter
+from jobrunner.model.job import Handler
 from jobrunner.worker.config import Mode, RunnerConfig
+from jobrunner.worker.metrics.meter import Meter
 from jobrunner.worker.reporter import Reporter
 from jobrunner.worker.runner import Runner
 from preloaded import Fork, can_fork

@@ -21,7 +21,7 @@ SLOW_PATHS = (
     "runner/cli/commands/test_admin.py",
     "runner/cli/commands/test_jobs.py",
     "runner/deploy/test_registration.py",
-    "runner/metrics/test_exporter.py",
+    "runner/worker/metrics/test_exporter.py",
     "runner/supervisor/test_supervisor.py",
     "runner/web/test_chromium.py",
     # These need a database or a dashboard for each test.

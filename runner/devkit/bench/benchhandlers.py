@@ -22,7 +22,7 @@ _thread = threading.local()
 jobs = Jobs()
 
 # A runner is suspended between its slices. It would take that for idleness, and close its connections.
-for _module in ("run.workers", "commit.committer"):
+for _module in ("run.workers", "finish.writes.committer", "commit.committer"):
     with suppress(ImportError):  # an old commit has other modules
         vars(import_module(f"jobrunner.worker.{_module}"))["IDLE_SECONDS"] = 3600.0
 

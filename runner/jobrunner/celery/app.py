@@ -9,7 +9,8 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
-from jobrunner.app import PROJECT_JOBS, Jobs, listed_names
+from jobrunner.api.app import PROJECT_JOBS, Jobs, listed_names
+from jobrunner.api.kind import Kind, Schedule
 from jobrunner.celery import beat, cancellation, inspection, internals, leftovers, messages
 from jobrunner.celery.backend import ATTACHED, Backend
 from jobrunner.celery.chords import Chords
@@ -24,10 +25,9 @@ from jobrunner.celery.running import Executor
 from jobrunner.deploy.api import dsn_of
 from jobrunner.errors import UsageError
 from jobrunner.execution.outcome import outcome_of
-from jobrunner.job import Context, Handler, Job, Traits, set_traits
-from jobrunner.kind import Kind, Schedule
-from jobrunner.logs import event
-from jobrunner.selection import choose
+from jobrunner.model.job import Context, Handler, Job, Traits, set_traits
+from jobrunner.model.selection import choose
+from jobrunner.process.logs import event
 from jobrunner.worker.config import RunnerConfig
 
 JOBS_ATTRIBUTE: Final = "_jobrunner_jobs"

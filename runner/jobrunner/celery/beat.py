@@ -17,8 +17,8 @@ from jobrunner.celery.namespaces import qualified
 from jobrunner.celery.publishing import SENT_AT
 from jobrunner.celery.routing import kind_name
 from jobrunner.errors import UsageError
-from jobrunner.job import Context, Job
-from jobrunner.settings import schedule
+from jobrunner.model.job import Context, Job
+from jobrunner.model.settings import schedule
 
 DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
 CLEANUP: Final = "celery.backend_cleanup"

@@ -8,7 +8,7 @@ from jobrunner.celery.db import Database
 from jobrunner.celery.messages import Message
 from jobrunner.celery.namespaces import qualified
 from jobrunner.errors import PermanentError
-from jobrunner.job import Job
+from jobrunner.model.job import Job
 
 QUEUE: Final = "celery.cancelled"
 MESSAGE_KEY: Final = "call"  # under its usual key, a notice would count as a task

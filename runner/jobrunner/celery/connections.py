@@ -26,7 +26,7 @@ from jobrunner.deploy.api import dsn_of
 from jobrunner.errors import UsageError
 from jobrunner.execution.coroutines import running_loop
 from jobrunner.integrations.django.health import check_at_checkout
-from jobrunner.platforms import wait_for_sockets
+from jobrunner.process.platforms import wait_for_sockets
 lazy from jobrunner.django.config import dsn_function as django_dsn_function
 
 T = TypeVar("T")

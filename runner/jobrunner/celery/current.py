@@ -9,7 +9,7 @@ from enum import Enum, auto
 from typing import Any, Final
 
 from jobrunner.celery.messages import Message, Outgoing
-from jobrunner.job import Context, Job
+from jobrunner.model.job import Context, Job
 
 
 class Phase(Enum):

@@ -14,7 +14,7 @@ from jobrunner.celery.connections import Connections, django_transaction, is_out
 from jobrunner.celery.current import current_run
 from jobrunner.client.transaction import execute, query
 from jobrunner.errors import LEASE_LOST, LeaseLost
-from jobrunner.job import Job
+from jobrunner.model.job import Job
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from jobrunner.celery.db import Database
 from jobrunner.celery.namespaces import qualified
 from jobrunner.celery.routing import OTHER_QUEUES
 from jobrunner.errors import PermanentError
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 
 QUESTIONS: Final = ("ping", "stats", "active_queues", "registered", "active", "reserved", "scheduled", "query_task")
 MOST_SCHEDULED: Final = 10_000  # where mdm.inspect_celery stops

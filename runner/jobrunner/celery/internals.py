@@ -27,7 +27,7 @@ from kombu.utils.imports import symbol_by_name
 
 from jobrunner.celery.messages import Message
 from jobrunner.errors import PermanentError, UsageError
-from jobrunner.platforms import SIGKILL, SIGUSR1
+from jobrunner.process.platforms import SIGKILL, SIGUSR1
 
 OLDEST: Final = (5, 4)  # these two are also in pyproject.toml
 NEWEST: Final = (5, 7)

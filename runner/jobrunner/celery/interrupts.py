@@ -19,8 +19,8 @@ from typing import Final, TypeVar
 
 from celery.exceptions import SoftTimeLimitExceeded
 
-from jobrunner.logs import event
-from jobrunner.platforms import CAN_SIGNAL_THREADS, SIGUSR1, signal_main_thread
+from jobrunner.process.logs import event
+from jobrunner.process.platforms import CAN_SIGNAL_THREADS, SIGUSR1, signal_main_thread
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from celery import signals
 
 from jobrunner.celery.internals import DETACH_REMEDY
-from jobrunner.logs import event, fields_in_messages
+from jobrunner.process.logs import event, fields_in_messages
 
 SECOND_APPLICATION: Final = (
     "keep one Celery object: import the attached one wherever another is created, and name it in `celery -A`"

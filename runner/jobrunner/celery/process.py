@@ -19,9 +19,9 @@ from jobrunner.celery.routing import OTHER_QUEUES, place_of_queue
 from jobrunner.celery.task_logs import name_task_lines
 from jobrunner.db.connect import Target
 from jobrunner.db.dsn_function import Dsn
-from jobrunner.job import Handler, QueuePlace, traits_of
-from jobrunner.logs import event, fields_in_messages, logger, quiet_http_clients
-from jobrunner.selection import queue_of
+from jobrunner.model.job import Handler, QueuePlace, traits_of
+from jobrunner.model.selection import queue_of
+from jobrunner.process.logs import event, fields_in_messages, logger, quiet_http_clients
 from jobrunner.worker.config import RunnerConfig
 
 OWN_QUEUES: Final = frozenset({beat.QUEUE, cancellation.QUEUE})

@@ -15,6 +15,7 @@ from celery import exceptions
 from kombu.exceptions import EncodeError, OperationalError
 from kombu.utils.functional import retry_over_time
 
+from jobrunner.api.kind import OBSERVERS, Kind, send_jobs
 from jobrunner.celery import internals, leftovers
 from jobrunner.celery.arguments import shown_args, shown_kwargs
 from jobrunner.celery.chords import Chords
@@ -24,14 +25,13 @@ from jobrunner.celery.db import ENQUEUE, Database
 from jobrunner.celery.messages import MESSAGE_KEY, Message, Outgoing, is_built_in, signature_options, task_ids
 from jobrunner.celery.namespaces import checked_namespace
 from jobrunner.celery.routing import Routing, attribute
+from jobrunner.client.frameworks import with_trace
 from jobrunner.client.server_error import server_error
 from jobrunner.errors import NO_SCHEMA, UNKNOWN_KIND, UsageError
 from jobrunner.execution.outcome import clean
-from jobrunner.frameworks import with_trace
-from jobrunner.kind import OBSERVERS, Kind, send_jobs
-from jobrunner.logs import event, fields_in_messages
+from jobrunner.model.settings import Options, columns
 from jobrunner.payload.encoding import dump
-from jobrunner.settings import Options, columns
+from jobrunner.process.logs import event, fields_in_messages
 
 # An idempotency key is missing because a task that it swallowed would leave its result pending forever.
 JOB_OPTIONS: Final = ("lock_key", "tenant_id", "context", "transactional", "namespace")

@@ -16,13 +16,13 @@ from typing import Any, Final
 
 from celery.utils.time import rate
 
-from jobrunner.app import QUEUE_NAME
+from jobrunner.api.app import QUEUE_NAME
 from jobrunner.celery import internals
 from jobrunner.celery.messages import MESSAGE_KEY, is_built_in
 from jobrunner.celery.namespaces import qualified
 from jobrunner.errors import Snooze, UsageError
-from jobrunner.job import Context, Handler, Job, QueuePlace, Traits, set_traits, traits_of
-from jobrunner.logs import event
+from jobrunner.model.job import Context, Handler, Job, QueuePlace, Traits, set_traits, traits_of
+from jobrunner.process.logs import event
 
 KIND_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.:-]{0,199}")
 OTHER_QUEUES: Final = "celery.other"

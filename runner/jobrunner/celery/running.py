@@ -26,13 +26,13 @@ from jobrunner.celery.publishing import Publisher
 from jobrunner.celery.routing import attribute
 from jobrunner.errors import LeaseLost, PermanentError, RateLimited, RetryLater, Snooze, ungrouped
 from jobrunner.execution.attempt import Attempt
-from jobrunner.execution.free_retries import release_after_error
+from jobrunner.execution.free_retries.rules import release_after_error
 from jobrunner.execution.inline import InlineAttempt
 from jobrunner.execution.outcome import clean, without_retry
 from jobrunner.integrations.library_logs import hiding, watch_loggers
-from jobrunner.job import Context, Job
-from jobrunner.logs import event, secrets_of
-from jobrunner.middleware import as_permanent
+from jobrunner.model.job import Context, Job
+from jobrunner.model.middleware import as_permanent
+from jobrunner.process.logs import event, secrets_of
 
 MAX_CRASHES: Final = 3  # of a task with acks_late, after the first
 # A retry stays in its job only within these limits.

@@ -7,7 +7,7 @@ from typing import Any, Final
 from jobrunner.celery.arguments import shown_args, shown_kwargs
 from jobrunner.celery.messages import MESSAGE_KEY
 from jobrunner.celery.routing import attribute
-from jobrunner.job import Job
+from jobrunner.model.job import Job
 from jobrunner.util.secret_values import Secrets
 
 # These quote a task's arguments, result or exception.

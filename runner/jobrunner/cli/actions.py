@@ -11,16 +11,16 @@ import psycopg
 import typer
 from psycopg.errors import InsufficientPrivilege
 
+from jobrunner.admin.formatting import ABANDONING, CASCADING, import_warning, with_children
+from jobrunner.admin.queries import confirmed as shown_jobs
+from jobrunner.admin.queries import effects
+from jobrunner.admin.queries.operator import count_affected_children, get_job, unfinished_imports
 from jobrunner.cli.filters import warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import cell, show
 from jobrunner.db.call import Call
-from jobrunner.db.queries import confirmed as shown_jobs
-from jobrunner.db.queries import effects
-from jobrunner.db.queries.operator import count_affected_children, get_job, unfinished_imports
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError
-from jobrunner.formatting import ABANDONING, CASCADING, import_warning, with_children
 
 JOB_ERROR_CLASS: Final = "MJ"  # these SQLSTATEs refuse one job, and leave the others possible
 SHOWN: Final = 20  # more jobs than this are counted instead of listed

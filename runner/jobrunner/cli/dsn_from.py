@@ -5,12 +5,12 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any
 
-from jobrunner import logs
 from jobrunner.cli.common import DsnFrom
 from jobrunner.cli.signatures import add_option
 from jobrunner.db.dsn import FunctionName, function_name, resolve_dsn
 from jobrunner.db.dsn_function import Dsn
 from jobrunner.errors import UsageError
+from jobrunner.process import logs
 from jobrunner.util.signatures import signature_of
 lazy from jobrunner.cli.discovery import prepare_imports
 

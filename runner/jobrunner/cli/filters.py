@@ -6,10 +6,10 @@ from typing import Annotated, Any, Final
 import psycopg
 import typer
 
+from jobrunner.admin.formatting import instant
 from jobrunner.db.queries.producer import kind_states
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
-from jobrunner.formatting import instant
 
 PLATFORM: Final = "platform"
 LIMIT_MAX: Final = 10_000  # jobs per call

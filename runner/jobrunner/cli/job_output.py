@@ -5,8 +5,8 @@ from typing import Any, Final
 
 import typer
 
+from jobrunner.admin.formatting import duration
 from jobrunner.cli.output import show, show_json, show_one
-from jobrunner.formatting import duration
 
 REASON_FIELDS: Final = ("reason", "detail", "until")
 

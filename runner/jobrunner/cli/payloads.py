@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NoReturn
 
-from jobrunner.app import MAX_JOBS_PER_CALL
+from jobrunner.api.app import MAX_JOBS_PER_CALL
 from jobrunner.errors import UsageError
 from jobrunner.util.json_depth import check_depth
 

@@ -6,9 +6,9 @@ from uuid import UUID
 
 import psycopg
 
+from jobrunner.admin.queries.operator import find_tenant
 from jobrunner.db.call import explain
 from jobrunner.db.connect import Target
-from jobrunner.db.queries.operator import find_tenant
 from jobrunner.db.session import Session
 from jobrunner.errors import BAD_ARGUMENT, UsageError
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from psycopg.errors import InsufficientPrivilege
 
-from jobrunner.db.queries import operator
+from jobrunner.admin.queries import operator
 from jobrunner.db.session import Session
 
 

@@ -1,4 +1,4 @@
-"""The runner's database connections: opening, retrying and interrupting them. The statements are in `queries`.
+"""The runner's database connections: opening, retrying and interrupting them. Its statements are in `queries`.
 
 There are six ways to send a statement, because speed, poolers and other drivers each need their own:
 

@@ -15,7 +15,7 @@ from jobrunner.client.server_error import server_error
 from jobrunner.db.call import INCOMPLETE_REMEDY, READ_ONLY_REMEDY, first_line, is_schema_incomplete
 from jobrunner.db.connect_failures import DsnError, is_login_refused, is_server_full
 from jobrunner.errors import COPIED_DATABASE
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 
 T = TypeVar("T")
 

@@ -5,9 +5,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from jobrunner.db.queries.registration import applications_by_kind, describe_application, may_describe_application
 from jobrunner.db.session import Session
-from jobrunner.job import traits_of
+from jobrunner.deploy.queries import applications_by_kind, describe_application, may_describe_application
+from jobrunner.model.job import traits_of
 
 RENAMED: Final = " (renamed)"  # ends a former name, which stays recorded in case it comes back
 

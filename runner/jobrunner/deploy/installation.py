@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from jobrunner.client.queries import MAY_USE_ROLES
 from jobrunner.db.dsn_function import Dsn
-from jobrunner.db.queries import bookkeeping
+from jobrunner.schema.queries import bookkeeping
 from jobrunner.schema.session import open_connection
 
 

@@ -5,9 +5,9 @@ from collections.abc import Mapping, Sequence
 
 from jobrunner.db.queries.process import job_kind_settings
 from jobrunner.db.session import Session
-from jobrunner.job import traits_of
-from jobrunner.launcher import reworded
-from jobrunner.logs import event
+from jobrunner.model.job import traits_of
+from jobrunner.process.launcher import reworded
+from jobrunner.process.logs import event
 
 
 def registered_kinds(session: Session, handlers: Mapping[str, object]) -> set[str]:

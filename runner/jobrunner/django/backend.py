@@ -9,15 +9,15 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
+from jobrunner.api.kind import Kind
 from jobrunner.django.config import connection
 from jobrunner.django.project import jobs
 from jobrunner.django.task_api import TaskApi, api_of, installed_apis
 from jobrunner.django.task_results import fetch, import_task, payload_of, result_of, task_of
 from jobrunner.django.task_runner import check_arguments, run_task
-from jobrunner.job import Context, Job
-from jobrunner.kind import Kind
-from jobrunner.selection import DEFAULT_QUEUE
-from jobrunner.settings import checked_job_id
+from jobrunner.model.job import Context, Job
+from jobrunner.model.selection import DEFAULT_QUEUE
+from jobrunner.model.settings import checked_job_id
 
 if not installed_apis():
     raise ImportError("jobrunner.django.Backend needs Django 6, or the backport: pip install 'django-tasks>=0.12'")

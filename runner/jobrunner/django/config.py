@@ -9,7 +9,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from jobrunner.launcher import Launcher
+from jobrunner.process.launcher import Launcher
 lazy from jobrunner.db.dsn_function import DsnFunction
 lazy from jobrunner.db.parameters import libpq_dsn
 

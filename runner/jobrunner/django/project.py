@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from jobrunner.app import Jobs
+from jobrunner.api.app import Jobs
 
 jobs: Final = Jobs(dotted_names=True)
 """A `Jobs` for the whole project. It names kinds "module.function", and its middleware also wraps django.tasks."""

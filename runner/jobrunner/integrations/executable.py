@@ -16,9 +16,9 @@ from typing import IO, Any, Final
 
 from jobrunner.errors import PermanentError, RateLimited, Snooze
 from jobrunner.execution.outcome import VALUE_BYTES, DroppedResult
-from jobrunner.job import Context, Handler, Job, Traits, set_traits
-from jobrunner.logs import event, secrets_of
-from jobrunner.platforms import SIGKILL, signal_group, unblock_pipe
+from jobrunner.model.job import Context, Handler, Job, Traits, set_traits
+from jobrunner.process.logs import event, secrets_of
+from jobrunner.process.platforms import SIGKILL, signal_group, unblock_pipe
 from jobrunner.util.anonymous_file import anonymous_file
 
 LATER: Final = 75  # EX_TEMPFAIL

@@ -9,7 +9,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 
 
 class ImportHooks:

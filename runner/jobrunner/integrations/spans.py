@@ -12,8 +12,8 @@ from typing import Protocol
 lazy from opentelemetry import context, propagate, trace
 
 from jobrunner.execution.outcome import Outcome, Verdict
-from jobrunner.job import ClaimedRow
-from jobrunner.logs import annotated, without_secrets
+from jobrunner.model.job import ClaimedRow
+from jobrunner.process.logs import annotated, without_secrets
 
 
 class Claim(Protocol):

@@ -8,7 +8,7 @@ from statistics import median_low
 from typing import Final
 
 from jobrunner.errors import GaveWay
-from jobrunner.job import Context, Job
+from jobrunner.model.job import Context, Job
 
 MAX_ROWS: Final = 5000
 MAX_REMEMBERED: Final = 10_000  # a job that another process resumes leaves its entry behind

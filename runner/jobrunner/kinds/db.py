@@ -5,7 +5,7 @@ from typing import Any
 import psycopg
 
 from jobrunner.errors import GaveWay
-from jobrunner.job import Job
+from jobrunner.model.job import Job
 
 
 def raise_if_released(conn: psycopg.Connection[Any], job: Job) -> None:

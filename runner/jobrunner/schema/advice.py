@@ -6,7 +6,7 @@ These functions read only catalogs, so they work for a login without any of our 
 from dataclasses import dataclass
 from typing import Final
 
-from jobrunner.db.queries import bookkeeping
+from jobrunner.schema.queries import bookkeeping
 from jobrunner.schema.session import Connection
 
 # The built-in kinds that the engine lacks. They are named here, so that `enqueue` need not import their handlers.

@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 from typing import Final
 
-from jobrunner.db.queries import bookkeeping
-from jobrunner.db.queries.copies import losses
 from jobrunner.schema.files import phase_files
+from jobrunner.schema.queries import bookkeeping
+from jobrunner.schema.queries.copies import losses
 from jobrunner.schema.session import Connection, run_files
 
 # `doctor` has its own checks of names and policies.

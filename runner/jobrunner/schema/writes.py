@@ -11,10 +11,10 @@ from typing import Final
 import psycopg
 
 from jobrunner.db.call import first_line
-from jobrunner.db.queries import bookkeeping, platform_writes
-from jobrunner.db.queries.copies import losses
-from jobrunner.db.queries.platform_writes import Trigger, columns
 from jobrunner.db.reconnect import TIMEOUTS
+from jobrunner.schema.queries import bookkeeping, platform_writes
+from jobrunner.schema.queries.copies import losses
+from jobrunner.schema.queries.platform_writes import Trigger, columns
 from jobrunner.schema.session import Connection
 
 

@@ -6,7 +6,7 @@ from itertools import chain
 
 from jobrunner.context import Grant
 from jobrunner.db.queries.process import RateLimit
-from jobrunner.worker.local_rates import Cap, LocalRates, TokenRequest
+from jobrunner.worker.limits.local_rates import Cap, LocalRates, TokenRequest
 
 
 class SupervisorBuckets:

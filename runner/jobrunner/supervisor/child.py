@@ -12,7 +12,7 @@ from multiprocessing.connection import Connection
 from time import monotonic
 
 from jobrunner.errors import JobrunnerError
-from jobrunner.platforms import SIGKILL, signal_group
+from jobrunner.process.platforms import SIGKILL, signal_group
 from jobrunner.supervisor.config import Database
 from jobrunner.supervisor.crashing_kinds import Deferral
 from jobrunner.supervisor.messages import MayFinish, Message, Report, Started, Stopped

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from jobrunner.db.dsn_function import Dsn
 from jobrunner.worker.config import Mode
-from jobrunner.worker.local_rates import Cap
+from jobrunner.worker.limits.local_rates import Cap
 
 
 @dataclass(frozen=True, slots=True)

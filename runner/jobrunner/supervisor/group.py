@@ -10,7 +10,6 @@ import prometheus_client
 from jobrunner.db.connect import Target
 from jobrunner.db.lockout import LockoutError
 from jobrunner.errors import JobrunnerError
-from jobrunner.metrics.meter import Meter, PrometheusMeter
 from jobrunner.supervisor.buckets import SupervisorBuckets
 from jobrunner.supervisor.config import Config, Database
 from jobrunner.supervisor.crashing_kinds import CrashingKinds
@@ -27,6 +26,7 @@ from jobrunner.supervisor.messages import (
 )
 from jobrunner.supervisor.shutdown import Shutdown
 from jobrunner.supervisor.slot import Slot
+from jobrunner.worker.metrics.meter import Meter, PrometheusMeter
 
 
 class Group:

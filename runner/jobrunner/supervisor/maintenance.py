@@ -10,7 +10,7 @@ import psycopg
 from jobrunner.db.call import first_line
 from jobrunner.db.connect import Target
 from jobrunner.db.session import Session
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 from jobrunner.supervisor.group import Group
 from jobrunner.worker.background.maintenance import CLEANUP_SECONDS, clean_up
 

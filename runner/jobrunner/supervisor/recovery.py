@@ -12,9 +12,9 @@ from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
 from jobrunner.execution.bulk import timed_out
 from jobrunner.execution.outcome import Verdict
-from jobrunner.logs import event
-from jobrunner.metrics.meter import Meter
+from jobrunner.process.logs import event
 from jobrunner.supervisor.scoreboard import Running
+from jobrunner.worker.metrics.meter import Meter
 from jobrunner.worker.reporter import FAILURE_TOTALS, report_failure
 
 

@@ -19,8 +19,8 @@ import psycopg
 from jobrunner.db.connect import connect
 from jobrunner.db.session import IS_READ_ONLY, Session
 from jobrunner.errors import ConnectError, JobrunnerError, UnfinishedError
-from jobrunner.launcher import reworded
-from jobrunner.logs import event
+from jobrunner.process.launcher import reworded
+from jobrunner.process.logs import event
 from jobrunner.supervisor.child import Child
 from jobrunner.supervisor.config import Config
 from jobrunner.supervisor.crashing_kinds import Deferral

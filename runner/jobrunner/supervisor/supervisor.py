@@ -10,10 +10,8 @@ from typing import Final
 
 from jobrunner.db.connect import Target
 from jobrunner.errors import ConnectError, JobrunnerError, UnfinishedError
-from jobrunner.launcher import reworded
-from jobrunner.logs import event
-from jobrunner.metrics.databases import ByDatabase
-from jobrunner.metrics.exporter import Export, Health, gauges, make_registry, served
+from jobrunner.process.launcher import reworded
+from jobrunner.process.logs import event
 from jobrunner.supervisor.buckets import SupervisorBuckets
 from jobrunner.supervisor.config import Config
 from jobrunner.supervisor.group import Group
@@ -22,6 +20,8 @@ from jobrunner.supervisor.shutdown import Shutdown
 from jobrunner.supervisor.slot import UNFINISHED
 from jobrunner.supervisor.watcher import EXIT_SECONDS
 from jobrunner.worker.config import Mode
+from jobrunner.worker.metrics.databases import ByDatabase
+from jobrunner.worker.metrics.exporter import Export, Health, gauges, make_registry, served
 from jobrunner.worker.reporter import Totals
 
 TICK_SECONDS: Final = 0.1

@@ -16,8 +16,7 @@ from jobrunner.db.connect import Target
 from jobrunner.db.queries.supervisor import revoked_leases
 from jobrunner.db.reconnect import is_transient
 from jobrunner.db.session import Session
-from jobrunner.logs import event
-from jobrunner.metrics.meter import Meter
+from jobrunner.process.logs import event
 from jobrunner.supervisor.child import Child
 from jobrunner.supervisor.config import Database
 from jobrunner.supervisor.crashing_kinds import CrashingKinds, Deferral
@@ -26,6 +25,7 @@ from jobrunner.supervisor.messages import Message, Started
 from jobrunner.supervisor.recovery import Recovery
 from jobrunner.supervisor.scoreboard import Running
 from jobrunner.supervisor.shutdown import TICK_SECONDS, Shutdown
+from jobrunner.worker.metrics.meter import Meter
 
 CHECK_SECONDS: Final = 0.25  # between two readings of the scoreboard
 RECONNECT_SECONDS: Final = 1.0

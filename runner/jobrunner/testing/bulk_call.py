@@ -4,10 +4,10 @@ from collections.abc import Awaitable, Sequence
 from inspect import isawaitable
 from typing import Any
 
+from jobrunner.api.fake_context import run_attempt
 from jobrunner.errors import ungrouped
 from jobrunner.execution.bulk import BulkCall
-from jobrunner.execution.fake_context import run_attempt
-from jobrunner.job import Context, Handler, Job
+from jobrunner.model.job import Context, Handler, Job
 
 
 def call_in_bulk(handler: Handler, jobs: Sequence[Job], ctx: Context) -> Any:

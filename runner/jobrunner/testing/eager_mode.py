@@ -10,12 +10,12 @@ from inspect import isawaitable
 from time import monotonic, sleep
 from typing import Any, Final
 
-from jobrunner.client.testing_queries import LEFT_BEHIND
+from jobrunner.api.kind import OBSERVERS, Kind
 from jobrunner.client.transaction import query
+from jobrunner.execution.inline.queries import LEFT_BEHIND
 from jobrunner.integrations.attach import attach
-from jobrunner.job import Context, Handler, Job
-from jobrunner.kind import OBSERVERS, Kind
-from jobrunner.middleware import original_error
+from jobrunner.model.job import Context, Handler, Job
+from jobrunner.model.middleware import original_error
 from jobrunner.payload.encoding import dump
 from jobrunner.testing.draining import Drain
 from jobrunner.testing.variables import in_eager_job

@@ -7,9 +7,9 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
 from jobrunner.execution.coroutines import running_loop
-from jobrunner.job import Handler
 from jobrunner.lifespan import Hook, hooks_of, lifespans_of
-from jobrunner.shared_loop import keeps_running
+from jobrunner.model.job import Handler
+from jobrunner.process.shared_loop import keeps_running
 
 
 @contextmanager

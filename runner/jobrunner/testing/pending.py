@@ -6,8 +6,8 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
-from jobrunner.client.testing_queries import MAY_EXECUTE, REGISTERED, WAITING
 from jobrunner.client.transaction import query
+from jobrunner.execution.inline.queries import MAY_EXECUTE, REGISTERED, WAITING
 from jobrunner.payload.encoding import dump
 from jobrunner.util.call_site import call_site
 

@@ -9,11 +9,12 @@ from uuid import UUID
 
 import psycopg
 
+from jobrunner.admin.formatting import pause_effect, process
+from jobrunner.admin.queries import confirmed, dashboard, effects, operator, tenants
 from jobrunner.db.call import Call
-from jobrunner.db.queries import confirmed, cool_downs, dashboard, effects, operator, tenants
+from jobrunner.db.queries import cool_downs
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import UsageError
-from jobrunner.formatting import pause_effect, process
 from jobrunner.web import endpoint_actions, job_actions, limit_actions, side_effects, signal_actions
 from jobrunner.web.formats import plural, timestamp
 from jobrunner.web.forms import Fields, Mistake, Preview

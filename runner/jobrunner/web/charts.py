@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from jobrunner.formatting import duration
+from jobrunner.admin.formatting import duration
 from jobrunner.web.formats import compact, plural
 from jobrunner.web.stats import Stats
 

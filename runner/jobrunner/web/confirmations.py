@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import psycopg
 
-from jobrunner.db.queries import dashboard
+from jobrunner.admin.queries import dashboard
 from jobrunner.web import actions, search, tenancy
 from jobrunner.web.forms import Fields, Mistake
 from jobrunner.web.logins import Login

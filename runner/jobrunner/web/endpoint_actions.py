@@ -3,7 +3,7 @@
 from typing import Any, Final
 from uuid import UUID
 
-from jobrunner.db.queries import webhooks
+from jobrunner.admin.queries import webhooks
 from jobrunner.web.forms import Fields, Mistake, Preview
 from jobrunner.web.logins import Login
 

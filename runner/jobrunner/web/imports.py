@@ -6,7 +6,7 @@ from uuid import UUID
 
 from psycopg.errors import DatabaseError
 
-from jobrunner.db.queries.dashboard import show_import
+from jobrunner.admin.queries.dashboard import show_import
 from jobrunner.web.logins import Login
 
 KIND: Final = "bulk_import"

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import psycopg
 
+from jobrunner.admin.formatting import ABANDONING, CASCADING, import_warning, with_children
+from jobrunner.admin.queries import confirmed, dashboard, effects, operator
 from jobrunner.db.call import Call, first_line
-from jobrunner.db.queries import confirmed, dashboard, effects, operator
 from jobrunner.errors import UsageError
-from jobrunner.formatting import ABANDONING, CASCADING, import_warning, with_children
 from jobrunner.web import side_effects
 from jobrunner.web.formats import plural
 from jobrunner.web.forms import Fields, Preview, sentence

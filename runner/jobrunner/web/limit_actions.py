@@ -6,12 +6,12 @@ from uuid import UUID
 
 import psycopg
 
+from jobrunner.admin.queries import limits
+from jobrunner.admin.queries.dashboard import Ask
+from jobrunner.admin.queries.limit_gaps import limit_gaps
 from jobrunner.db.call import Call
-from jobrunner.db.queries import limits
-from jobrunner.db.queries.dashboard import Ask
-from jobrunner.db.queries.limit_gaps import limit_gaps
 from jobrunner.errors import UsageError
-from jobrunner.settings import RATE_OF_BURST
+from jobrunner.model.settings import RATE_OF_BURST
 from jobrunner.util.durations import parse_rate
 from jobrunner.web.forms import Fields, Mistake, Preview, cause_of, sentence
 from jobrunner.web.logins import Login

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from psycopg.errors import DatabaseError, OperationalError, QueryCanceled
 
+from jobrunner.admin.queries.dashboard import search_jobs
+from jobrunner.admin.queries.emails import emails_of_jobs, find_suppressions, list_emails
 from jobrunner.db.call import explain
-from jobrunner.db.queries.dashboard import search_jobs
-from jobrunner.db.queries.emails import emails_of_jobs, find_suppressions, list_emails
 from jobrunner.web import search
 from jobrunner.web.logins import Login
 

@@ -14,7 +14,7 @@ from starlette.routing import compile_path
 from jobrunner.client.server_error import server_error
 from jobrunner.db.call import explain, first_line
 from jobrunner.errors import JobrunnerError
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 from jobrunner.web import actions, confirmations, search, views
 from jobrunner.web.logins import Login
 from jobrunner.web.render import local_path, render

@@ -6,9 +6,9 @@ from urllib.parse import urlencode
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse
 
-from jobrunner.db.queries.limits import format_rate
-from jobrunner.db.queries.webhooks import HOLDS
-from jobrunner.formatting import ago, duration, process, span, with_children
+from jobrunner.admin.formatting import ago, duration, process, span, with_children
+from jobrunner.admin.queries.limits import format_rate
+from jobrunner.admin.queries.webhooks import HOLDS
 from jobrunner.web import charts, formats, links
 from jobrunner.web.visit import exact_fields
 

@@ -10,9 +10,9 @@ from uuid import UUID
 
 from psycopg.errors import DatabaseError, QueryCanceled
 
-from jobrunner.db.queries.dashboard import find_imports, job_kinds, search_jobs
+from jobrunner.admin.formatting import instant
+from jobrunner.admin.queries.dashboard import find_imports, job_kinds, search_jobs
 from jobrunner.errors import UsageError
-from jobrunner.formatting import instant
 from jobrunner.web import imports
 from jobrunner.web.logins import Login
 

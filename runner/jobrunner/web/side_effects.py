@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from jobrunner.db.queries import dashboard, effects
-from jobrunner.db.queries.effects import Effect
-from jobrunner.formatting import CASCADING
+from jobrunner.admin.formatting import CASCADING
+from jobrunner.admin.queries import dashboard, effects
+from jobrunner.admin.queries.effects import Effect
 from jobrunner.web import links, search
 from jobrunner.web.forms import Mistake, sentence
 from jobrunner.web.logins import Login

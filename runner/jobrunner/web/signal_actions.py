@@ -5,10 +5,10 @@ from typing import Any, Final
 
 import psycopg
 
-from jobrunner.db.queries import dashboard, operator
-from jobrunner.db.queries.effects import name_jobs
+from jobrunner.admin.formatting import signal_value
+from jobrunner.admin.queries import dashboard, operator
+from jobrunner.admin.queries.effects import name_jobs
 from jobrunner.errors import UsageError
-from jobrunner.formatting import signal_value
 from jobrunner.util.redaction import REDACTED
 from jobrunner.web import links, side_effects
 from jobrunner.web.formats import plural

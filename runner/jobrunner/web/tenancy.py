@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from uuid import UUID
 
-from jobrunner.db.queries import tenants
+from jobrunner.admin.queries import tenants
 from jobrunner.web.logins import Login
 
 MATCHES: Final = 20

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
-from jobrunner.db.queries import dashboard, operator
+from jobrunner.admin.queries import dashboard, operator
 from jobrunner.web.logins import Login
 
 URGENCY: Final = frozendict(dlq=0, failed=1, deleted=2, done=4)  # of a wait's items; unfinished ones have 3

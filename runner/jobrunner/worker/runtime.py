@@ -8,9 +8,9 @@ from jobrunner.db.queries.process import Kinds
 from jobrunner.db.reconnect import Backoff, OutageTracker
 from jobrunner.db.shared import SharedSessions
 from jobrunner.worker.config import RunnerConfig
+from jobrunner.worker.faults.login_check import LoginCheck
 from jobrunner.worker.leases import Leases
-from jobrunner.worker.local_rates import LocalRates
-from jobrunner.worker.login_check import LoginCheck
+from jobrunner.worker.limits.local_rates import LocalRates
 from jobrunner.worker.loop.event_loop import EventLoop
 from jobrunner.worker.reporter import Reporter
 

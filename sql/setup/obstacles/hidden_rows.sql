@@ -1,6 +1,6 @@
 -- The rule that decides whether row-level security keeps a role from any rows of a table. It is the text of a query,
 -- because the installer needs it before it may create a function, and `migrate --check` on a standby cannot create any.
--- base/_hidden_rows.sql makes a function of it.
+-- base/tenants/_hidden_rows.sql makes a function of it.
 --
 -- Its parameters are the table (regclass), the role (name), which need not exist yet, and the commands (text[]) among
 -- select, insert, update and delete. It returns a problem and a remedy for each change that the platform must make.

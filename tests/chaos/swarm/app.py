@@ -12,7 +12,7 @@ from chaos.swarm.features import REACTION, SHARED_LIMIT
 from chaos.swarm.plan import Json, Plan
 from chaos.swarm.program import INSERT_EFFECT, Program, run_in_bulk
 from jobrunner import DeadJob, Jobs
-from jobrunner.job import Context, Job
+from jobrunner.model.job import Context, Job
 
 PLAN_FILE: Final = "plan.json"
 LOG_FILE: Final = "handlers.jsonl"

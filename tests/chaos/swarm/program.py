@@ -12,7 +12,7 @@ from psycopg.types.json import Jsonb
 
 from chaos.swarm.plan import Json
 from jobrunner import PermanentError, RateLimited, RetryLater, Signal, Snooze, WaitFailed
-from jobrunner.job import Job
+from jobrunner.model.job import Job
 
 if TYPE_CHECKING:
     from chaos.swarm.app import App

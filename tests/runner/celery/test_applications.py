@@ -15,7 +15,7 @@ from factories.schedules import FAR_MONTH
 from jobrunner.celery import attach
 from jobrunner.cli.commands.kinds import show_registered
 from jobrunner.deploy.registration import log_outcome, register
-from jobrunner.selection import choose
+from jobrunner.model.selection import choose
 from servers.cluster import ROOT
 
 CLEANUP = "beat:celery.backend_cleanup"

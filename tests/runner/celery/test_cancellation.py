@@ -11,8 +11,8 @@ from psycopg.types.json import Jsonb
 from celerykit import all_jobs, fates, shop_of
 from factories.jobs import call, claim_one, enqueue, make_tenant, rows
 from jobrunner.db.connect import Target
-from jobrunner.selection import choose
-from jobrunner.worker.claim.queue_turns import QueueTurns
+from jobrunner.model.selection import choose
+from jobrunner.worker.claim.sharing.queue_turns import QueueTurns
 from jobrunner.worker.config import RunnerConfig
 from runnerkit import drain, eventually, serving
 

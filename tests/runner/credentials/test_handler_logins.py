@@ -18,8 +18,8 @@ from jobrunner import Jobs, PermanentError
 from jobrunner.db.connect import Target
 from jobrunner.db.connect_failures import RoleDropped
 from jobrunner.db.reconnect import OutageTracker
-from jobrunner.worker import login_check
-from jobrunner.worker.login_check import LoginCheck, find_symptom
+from jobrunner.worker.faults import login_check
+from jobrunner.worker.faults.login_check import LoginCheck, find_symptom
 from rotation import ending
 from runnerkit import eventually, serving
 

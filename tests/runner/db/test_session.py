@@ -10,16 +10,16 @@ from psycopg.pq import Trace, TransactionStatus
 
 from factories.invariants import plant
 from factories.jobs import Connection, claim_one, enqueue, job, status, value
+from jobrunner.admin.queries.operator import stop_job
 from jobrunner.db.call import Call, nothing
 from jobrunner.db.connect import Target
 from jobrunner.db.queries.maintenance import cleanup_step
-from jobrunner.db.queries.operator import stop_job
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.db.session import CommitLost, Session
 from jobrunner.errors import LeaseLost
 from jobrunner.execution.completion_retry import CompletionRetry
 from jobrunner.execution.outcome import DONE
-from jobrunner.worker.commit.transaction import Committed, commit
+from jobrunner.worker.finish.writes.transaction import Committed, commit
 from jobrunner.worker.leases import Lease
 from runnerkit import eventually, said
 

@@ -7,8 +7,8 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from devkit import devserver
+from jobrunner.admin.primaries import ask_primary, hosts_of
 from jobrunner.db.connect import Target, connect
-from jobrunner.db.primaries import ask_primary, hosts_of
 from jobrunner.kinds.index.ddl import DdlSettings, ddl_session
 from servers.cluster import running_server
 

@@ -25,7 +25,7 @@ from psycopg.types.range import Range
 from factories.jobs import enqueue, make_kind, rows, value
 from jobrunner import Jobs
 from jobrunner.testing import FakeContext, call, eager, run_due
-from jobrunner.worker.commit import committer
+from jobrunner.worker.finish.writes import committer
 from runnerkit import drain
 from servers.pgbouncer import pgbouncer, through
 

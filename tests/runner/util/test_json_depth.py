@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from jobrunner.admin.display_json import load_for_display
+from jobrunner.admin.formatting import signal_value
 from jobrunner.cli.payloads import read_payload, read_payloads
-from jobrunner.db.display_json import load_for_display
 from jobrunner.errors import UsageError
-from jobrunner.formatting import signal_value
 from jobrunner.util.json_depth import MAX_DEPTH, check_depth
 
 

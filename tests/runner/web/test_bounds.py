@@ -57,7 +57,7 @@ def test_job_page_appears_without_a_timeline_that_times_out(browser, conn):
 
 def test_overview_shows_a_large_log_without_a_warning(browser, conn, monkeypatch):
     assert "without a retention" not in browser.text("/")
-    monkeypatch.setattr("jobrunner.db.queries.inspect.LARGE_TABLE_BYTES", 0)
+    monkeypatch.setattr("jobrunner.admin.queries.inspect.LARGE_TABLE_BYTES", 0)
     page = browser.text("/")
     assert "Growing without a retention: aa_audit_log (" in page
     assert "No warnings" in page

@@ -19,7 +19,7 @@ from factories.outbox import (
     take,
 )
 from incli import run
-from jobrunner.db.queries.webhooks import HOLDS
+from jobrunner.admin.queries.webhooks import HOLDS
 
 KIND = "outbox_dispatch"
 CAUSES = {

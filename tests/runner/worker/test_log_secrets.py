@@ -11,8 +11,9 @@ from urllib.parse import quote
 import pytest
 
 from factories.jobs import enqueue, make_kind, rows
-from jobrunner import Context, Jobs, RateLimited, Signal, Snooze, logs
+from jobrunner import Context, Jobs, RateLimited, Signal, Snooze
 from jobrunner.errors import JobrunnerError
+from jobrunner.process import logs
 from jobrunner.util.secret_values import Secrets
 from runnerkit import drain, logged
 

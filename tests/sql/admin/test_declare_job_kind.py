@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from factories.jobs import Connection, call, make_kind, refused, rows, snapshot, value
-from jobrunner.settings import COLUMNS, Settings
+from jobrunner.model.settings import COLUMNS, Settings
 from sessions import results
 
 

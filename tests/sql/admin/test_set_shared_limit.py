@@ -3,7 +3,7 @@
 import pytest
 
 from factories.jobs import KIND, call, heard, make_kind, make_tenant, refused, rows, snapshot, value
-from jobrunner.settings import LimitSettings
+from jobrunner.model.settings import LimitSettings
 
 ALL = {"max_running": 9, "max_rate": "9/s", "burst": 3}
 ALL |= {"max_running_per_tenant": 2, "max_rate_per_tenant": "2/s", "burst_per_tenant": 40}

@@ -7,7 +7,7 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from factories.jobs import Connection, call, job, make_job, make_kind, refused, statuses, value
-from jobrunner.settings import Options, Settings, columns, schedule
+from jobrunner.model.settings import Options, Settings, columns, schedule
 from jobrunner.util.durations import MONTHS_PER_UNIT, SECONDS_PER_UNIT, parse_duration, parse_time
 
 UNITS = [*SECONDS_PER_UNIT, *MONTHS_PER_UNIT]

@@ -173,7 +173,7 @@ def test_many_rejects_go_in_batches_and_are_not_exported_in_part(conn, connect, 
 
 def test_doctor_warns_of_a_large_table_without_retention(conn, dsn, monkeypatch):
     assert {each["check"]: each["state"] for each in json.loads(run(dsn, "doctor", "--json")[1])}["retention"] == "ok"
-    monkeypatch.setattr("jobrunner.db.queries.inspect.LARGE_TABLE_BYTES", 0)
+    monkeypatch.setattr("jobrunner.admin.queries.inspect.LARGE_TABLE_BYTES", 0)
     keep(conn, "aa_email_log")
     keep(conn, "aa_import_row")
     session = Session(Target(dsn), "doctor")

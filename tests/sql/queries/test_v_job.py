@@ -6,8 +6,8 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from factories.jobs import enqueue, make_kind, value
-from jobrunner.job import ClaimedRow
-from jobrunner.logs import job_fields
+from jobrunner.model.job import ClaimedRow
+from jobrunner.process.logs import job_fields
 
 TASK = {"task": "ship", "id": "1", "queue": "celery", "message": "{}"}
 

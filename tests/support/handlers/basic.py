@@ -11,7 +11,7 @@ import psycopg
 
 from jobrunner.errors import PermanentError, RetryLater, Snooze
 from jobrunner.execution.outcome import run_handler
-from jobrunner.job import Context, Handler, Job
+from jobrunner.model.job import Context, Handler, Job
 
 TABLE = "create table public.effect (job_id bigint, label text, pid int, at timestamptz default clock_timestamp())"
 

@@ -13,7 +13,7 @@ from factories.jobs import Connection, Row, call
 from jobrunner.context import LocalTokens
 from jobrunner.db.call import lease_lost
 from jobrunner.errors import LEASE_LOST, Cancelled, LeaseLost
-from jobrunner.job import Handler, Job
+from jobrunner.model.job import Handler, Job
 
 EVENT_LOOP = asyncio.Runner()  # of async handlers; they may keep connections on it
 

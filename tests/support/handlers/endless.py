@@ -7,7 +7,7 @@ from multiprocessing import get_context
 from pathlib import Path
 from time import sleep
 
-from jobrunner.job import Context, Job
+from jobrunner.model.job import Context, Job
 
 
 def endless(job: Job, ctx: Context) -> None:

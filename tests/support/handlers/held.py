@@ -3,7 +3,7 @@
 import threading
 
 from factories.jobs import Connection
-from jobrunner.job import Context, Handler, Job
+from jobrunner.model.job import Context, Handler, Job
 
 
 class Held:

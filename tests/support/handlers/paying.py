@@ -1,6 +1,6 @@
 """A handler that pays the command's rates in batches."""
 
-from jobrunner.job import Traits, set_traits
+from jobrunner.model.job import Traits, set_traits
 
 
 def pay(job, ctx):

@@ -7,7 +7,7 @@ from time import sleep
 
 import psycopg
 
-from jobrunner.job import Context, Handler, Job
+from jobrunner.model.job import Context, Handler, Job
 
 
 def exits(ctx: Context) -> None:

@@ -6,6 +6,18 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from jobrunner.admin.formatting import replay_warnings
+from jobrunner.admin.queries import operator
+from jobrunner.admin.queries.operator import (
+    dead_jobs,
+    discard_job,
+    discard_jobs,
+    group_dead_jobs,
+    job_history,
+    replay_job,
+    replay_jobs,
+    show_job,
+)
 from jobrunner.cli.actions import All, Outcomes, in_bulk, one_by_one
 from jobrunner.cli.common import ID_MAX, Actor, AsJson, Dsn, JobId, Reason, Yes, principal
 from jobrunner.cli.filters import (
@@ -25,20 +37,8 @@ from jobrunner.cli.output import cell, shell_word, show_columns, show_json
 from jobrunner.cli.session import open_session
 from jobrunner.cli.workflows import replay_notes
 from jobrunner.db.call import Call
-from jobrunner.db.queries import operator
-from jobrunner.db.queries.operator import (
-    dead_jobs,
-    discard_job,
-    discard_jobs,
-    group_dead_jobs,
-    job_history,
-    replay_job,
-    replay_jobs,
-    show_job,
-)
 from jobrunner.db.session import Session
 from jobrunner.errors import JobrunnerError, UsageError
-from jobrunner.formatting import replay_warnings
 
 NONE: Final = "no dead job matches"
 COLUMNS: Final = frozendict(

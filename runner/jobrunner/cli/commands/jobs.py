@@ -10,6 +10,17 @@ from typing import Annotated, Any, Final
 import typer
 from psycopg.errors import InsufficientPrivilege
 
+from jobrunner.admin.queries.operator import (
+    explain_job,
+    get_result_error,
+    is_result_pending,
+    job_history,
+    list_jobs,
+    retry_jobs,
+    show_job,
+    stop_jobs,
+)
+from jobrunner.api.polling import Pauses
 from jobrunner.cli.actions import All, in_bulk
 from jobrunner.cli.common import Actor, AsJson, Dsn, JobId, Reason, Yes, principal, seconds
 from jobrunner.cli.filters import (
@@ -28,17 +39,6 @@ from jobrunner.cli.job_output import say_none, show_details, show_list
 from jobrunner.cli.output import cell
 from jobrunner.cli.session import open_session
 from jobrunner.cli.workflows import successors, successors_of_done
-from jobrunner.client.polling import Pauses
-from jobrunner.db.queries.operator import (
-    explain_job,
-    get_result_error,
-    is_result_pending,
-    job_history,
-    list_jobs,
-    retry_jobs,
-    show_job,
-    stop_jobs,
-)
 from jobrunner.errors import JobrunnerError, UsageError
 
 COLUMNS: Final = frozendict(

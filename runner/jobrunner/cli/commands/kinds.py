@@ -8,18 +8,18 @@ from typing import Annotated, Final
 import typer
 from psycopg.errors import InsufficientPrivilege
 
-from jobrunner import logs
+from jobrunner.admin.queries.dashboard import job_kinds
+from jobrunner.admin.queries.limits import KIND_LIMITS
 from jobrunner.cli.common import AsJson, Dsn, Modules, names
 from jobrunner.cli.discovery import handlers_here, load_handlers
 from jobrunner.cli.output import show, show_json
 from jobrunner.cli.session import open_session
-from jobrunner.db.queries.dashboard import job_kinds
-from jobrunner.db.queries.limits import KIND_LIMITS
 from jobrunner.db.queries.process import job_kind_settings
 from jobrunner.db.queries.producer import kind_states
 from jobrunner.db.session import Session
 from jobrunner.deploy import registration
 from jobrunner.errors import UsageError
+from jobrunner.process import logs
 
 NOTHING_TO_REGISTER: Final = (
     "there is nothing to register: pass --handlers with a module that defines `jobs = Jobs()`. The kinds of a dict"

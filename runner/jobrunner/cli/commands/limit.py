@@ -7,12 +7,12 @@ from uuid import UUID
 import typer
 from psycopg.errors import Diagnostic
 
+from jobrunner.admin.queries import limits
+from jobrunner.admin.queries.limit_gaps import LimitGaps, limit_gaps
 from jobrunner.cli.common import Actor, AsJson, Dsn, principal
 from jobrunner.cli.output import say, show
 from jobrunner.cli.session import open_session
 from jobrunner.cli.tenants import tenant_ids
-from jobrunner.db.queries import limits
-from jobrunner.db.queries.limit_gaps import LimitGaps, limit_gaps
 from jobrunner.db.session import Session
 from jobrunner.errors import UsageError
 

@@ -4,17 +4,17 @@ from typing import Annotated
 
 import typer
 
+from jobrunner.admin.formatting import process
+from jobrunner.admin.queries.effects import jobs_of_runners
+from jobrunner.admin.queries.inspect import is_standby
+from jobrunner.admin.queries.operator import runners_to_recover, still_silent, vanished_runner, vanished_runners
 from jobrunner.cli.actions import agreed, effects_of, jobs_text, warn_of_effects
 from jobrunner.cli.common import AsJson, Dsn, Yes
 from jobrunner.cli.job_output import say_none
 from jobrunner.cli.output import show
 from jobrunner.cli.session import open_session
-from jobrunner.db.queries.effects import jobs_of_runners
-from jobrunner.db.queries.inspect import is_standby
-from jobrunner.db.queries.operator import runners_to_recover, still_silent, vanished_runner, vanished_runners
 from jobrunner.db.queries.supervisor import recover_runner
 from jobrunner.errors import JobrunnerError, UsageError
-from jobrunner.formatting import process
 
 
 def recover(

@@ -5,13 +5,13 @@ from typing import Annotated, Final
 
 import typer
 
+from jobrunner.admin.queries.dashboard import search_jobs
 from jobrunner.cli.commands.jobs import Status, group, page_key
 from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.filters import Kind, Limit, Task, Tenant, make_filter, warn_of_unknown_kind
 from jobrunner.cli.job_output import say_none, show_list
 from jobrunner.cli.session import open_session
 from jobrunner.cli.workflows import successors_of_done
-from jobrunner.db.queries.dashboard import search_jobs
 from jobrunner.errors import UsageError
 
 BUDGET_SECONDS: Final = 10.0

@@ -7,11 +7,11 @@ from typing import Annotated, Final
 import psycopg
 import typer
 
+from jobrunner.admin.queries.operator import job_health
 from jobrunner.cli.common import AsJson, Dsn
 from jobrunner.cli.output import show, show_json
 from jobrunner.cli.session import open_session
 from jobrunner.db.queries.cool_downs import list_cool_downs
-from jobrunner.db.queries.operator import job_health
 from jobrunner.db.queries.producer import job_counts
 
 COUNTED: Final = 10_000  # counting a large backlog exactly is slow

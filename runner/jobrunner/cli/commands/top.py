@@ -10,13 +10,13 @@ import typer
 lazy from rich.console import Console, Group, RenderableType
 lazy from rich.live import Live
 
+from jobrunner.admin.formatting import process, span
+from jobrunner.admin.queries.inspect import is_standby
+from jobrunner.admin.queries.operator import job_overview, job_runners, list_jobs
 from jobrunner.cli.common import AsJson, Dsn, seconds
 from jobrunner.cli.output import show, show_json, table
 from jobrunner.cli.session import open_session
-from jobrunner.db.queries.inspect import is_standby
-from jobrunner.db.queries.operator import job_overview, job_runners, list_jobs
 from jobrunner.db.session import Session
-from jobrunner.formatting import process, span
 
 WORK_SHARE: Final = 10  # the pause between refreshes is at least this many times a refresh's duration
 LONGEST: Final = 10  # running jobs that are shown

@@ -5,9 +5,9 @@ from collections.abc import Container, Iterable
 
 from jobrunner.cli import common
 from jobrunner.errors import UsageError
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 from jobrunner.util.durations import parse_duration
-from jobrunner.worker.local_rates import Cap
+from jobrunner.worker.limits.local_rates import Cap
 
 
 def read_caps(values: list[str] | None) -> dict[str, Cap]:

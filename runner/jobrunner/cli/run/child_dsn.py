@@ -7,13 +7,13 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict
 
-from jobrunner import logs
 from jobrunner.cli.discovery import prepare_imports
 from jobrunner.cli.dsn_from import find_dsn
 from jobrunner.db.dsn import FunctionName
 from jobrunner.db.dsn_function import Dsn, DsnFunction
 from jobrunner.integrations.django import setup as django_setup
 from jobrunner.integrations.green_threads import require_real_threads
+from jobrunner.process import logs
 
 ADDRESS_KEYS: Final = ("service", "host", "port", "dbname")
 

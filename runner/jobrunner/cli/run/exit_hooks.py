@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, cast
 lazy import multiprocessing.util
 
-from jobrunner.platforms import SIGKILL
+from jobrunner.process.platforms import SIGKILL
 from jobrunner.util.process_pools import shut_down_executors
 
 BEFORE_OTHER_FINALIZERS: Final = 100  # those of multiprocessing close the queues that a pool needs to stop its workers

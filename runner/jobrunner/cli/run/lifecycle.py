@@ -11,7 +11,7 @@ from queue import SimpleQueue
 from typing import Protocol
 
 from jobrunner.db.connect import Target
-from jobrunner.job import Handler, traits_of
+from jobrunner.model.job import Handler, traits_of
 
 
 class Lifecycle(Protocol):

@@ -17,9 +17,9 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
 from jobrunner.cli.run.signals import exit_process
-from jobrunner.job import Context, Handler, Job, traits_of
-from jobrunner.logs import event
-from jobrunner.platforms import SIGNAL_CHECK_SECONDS
+from jobrunner.model.job import Context, Handler, Job, traits_of
+from jobrunner.process.logs import event
+from jobrunner.process.platforms import SIGNAL_CHECK_SECONDS
 from jobrunner.worker.config import RunnerConfig
 
 T = TypeVar("T")

@@ -13,8 +13,8 @@ from time import sleep
 from typing import Final
 
 from jobrunner.cli.run.signals import FORWARDED, RELOADING, SIGNALS, on_stop_signal
-from jobrunner.launcher import child_command, child_environ
-from jobrunner.platforms import terminal_restored
+from jobrunner.process.launcher import child_command, child_environ
+from jobrunner.process.platforms import terminal_restored
 
 TICK_SECONDS: Final = 0.3
 WAKE_SECONDS: Final = 0.1  # until earlier signals are no longer pending, so that the main thread gets the next

@@ -8,8 +8,8 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any, Final
 
-from jobrunner.logs import event
-from jobrunner.platforms import after_fork, reopen_without_waiting, wait_for_sockets
+from jobrunner.process.logs import event
+from jobrunner.process.platforms import after_fork, reopen_without_waiting, wait_for_sockets
 
 PATIENCE_SECONDS: Final = 10.0
 CHUNK_BYTES: Final = 4096  # a pipe that has any room takes so many without waiting, and keeps them together

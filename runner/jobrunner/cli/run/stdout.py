@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any, Final
 
 from jobrunner.cli.run.stalled_reader import PatientWriter
-from jobrunner.launcher import is_whole_program
-from jobrunner.logs import event
-from jobrunner.platforms import CAN_WATCH_READERS, IS_UNIX, wait_for_hangups
+from jobrunner.process.launcher import is_whole_program
+from jobrunner.process.logs import event
+from jobrunner.process.platforms import CAN_WATCH_READERS, IS_UNIX, wait_for_hangups
 
 STREAMS: Final = {1: "stdout", 2: "stderr"}
 NO_READER: Final = (errno.EPIPE, errno.ECONNRESET, errno.EIO)  # of a pipe, a socket and a terminal

@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping
 
-from jobrunner.db.queries.limit_gaps import TENANTLESS_KINDS
+from jobrunner.admin.queries.limit_gaps import TENANTLESS_KINDS
 from jobrunner.errors import UsageError
-from jobrunner.job import Handler
 from jobrunner.kinds import HANDLERS
+from jobrunner.model.job import Handler
 
 
 def require_kind_with_tenants(handlers: Mapping[str, Handler]) -> None:

@@ -11,9 +11,9 @@ from typing import cast
 from jobrunner.db.connect import Target
 from jobrunner.db.session import Session
 from jobrunner.errors import SchemaError
-from jobrunner.job import RESULT_SOURCES, Context, Handler, Job
-from jobrunner.launcher import reworded
-from jobrunner.logs import event
+from jobrunner.model.job import RESULT_SOURCES, Context, Handler, Job
+from jobrunner.process.launcher import reworded
+from jobrunner.process.logs import event
 from jobrunner.schema import why_no_kinds
 
 

@@ -1,1 +1,1 @@
-"""Typed calls of the functions in schema mdm, grouped by caller."""
+"""The runner's typed calls of the functions in schema mdm, grouped by caller."""

@@ -1,4 +1,4 @@
-"""Manages Django's connections around each job, and passes their errors to `execution/orm_errors.py`."""
+"""Manages Django's connections around each job, and passes their errors to `execution/free_retries/orm_errors.py`."""
 
 import functools
 import inspect
@@ -10,11 +10,16 @@ lazy from django import db
 lazy from django.db.backends.signals import connection_created
 
 from jobrunner.client.default import awaited
-from jobrunner.execution.orm_errors import ask_and_mark, expire_after_error, is_worth_asking, mark_if_evident
+from jobrunner.execution.free_retries.orm_errors import (
+    ask_and_mark,
+    expire_after_error,
+    is_worth_asking,
+    mark_if_evident,
+)
 from jobrunner.integrations.django.health import check_at_checkout, check_before_use, is_idle, note_answer
 from jobrunner.integrations.django.reconnects import handler_type, reconnects
 from jobrunner.integrations.django.version import require_supported
-from jobrunner.job import RESULT_SOURCES, Context, Handler, Job
+from jobrunner.model.job import RESULT_SOURCES, Context, Handler, Job
 
 UNUSABLE: Final = "jobrunner_unusable"  # an attribute of Django's connection: the driver's one to drop
 

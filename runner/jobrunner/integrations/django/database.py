@@ -18,7 +18,7 @@ from jobrunner.db.parameters import libpq_dsn
 from jobrunner.db.queries.process import database_identity
 from jobrunner.db.session import Session
 from jobrunner.errors import ConnectError, UsageError
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 from jobrunner.util.libpq_settings import with_address
 
 ADDRESS_KEYS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")

@@ -14,7 +14,7 @@ from time import monotonic
 from typing import Any, Final
 
 from jobrunner.client.dropped_role import require_role
-from jobrunner.platforms import wait_for_sockets
+from jobrunner.process.platforms import wait_for_sockets
 
 FRESH_SECONDS: Final = 0.1  # a connection that has been silent for longer may have been dropped without notice
 ANSWERED_AT: Final = "jobrunner_answered_at"  # the attribute that says when the last statement succeeded

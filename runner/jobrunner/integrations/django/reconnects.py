@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from time import monotonic
 from typing import Any, Final, Literal
 
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 
 MANY_CONNECTIONS: Final = 300
 WINDOW_SECONDS: Final = 60.0

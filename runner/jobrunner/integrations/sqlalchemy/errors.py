@@ -1,10 +1,15 @@
-"""Passes the errors of SQLAlchemy's connections to `execution/orm_errors.py`, for a free retry."""
+"""Passes the errors of SQLAlchemy's connections to `execution/free_retries/orm_errors.py`, for a free retry."""
 
 from typing import Any
 
 lazy from sqlalchemy.engine import Dialect
 
-from jobrunner.execution.orm_errors import ask_and_mark, expire_after_error, is_worth_asking, mark_if_evident
+from jobrunner.execution.free_retries.orm_errors import (
+    ask_and_mark,
+    expire_after_error,
+    is_worth_asking,
+    mark_if_evident,
+)
 from jobrunner.integrations.sqlalchemy.listeners import listen_to_class, listen_to_instance
 from jobrunner.integrations.sqlalchemy.version import require_supported
 

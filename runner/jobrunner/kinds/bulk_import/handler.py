@@ -9,11 +9,11 @@ from typing import Final
 import psycopg
 
 from jobrunner.errors import PermanentError, Snooze
-from jobrunner.job import Context, Job
 from jobrunner.kinds.bulk_import.db import ImportChunk, fail_import, import_blocker, import_chunk
 from jobrunner.kinds.chunk_sizes import first_size, give_way
 from jobrunner.kinds.db import raise_if_released
 from jobrunner.kinds.errors import message_of, no_retry_for_bad_input
+from jobrunner.model.job import Context, Job
 
 # A chunk locks its entities until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.5

@@ -1,7 +1,7 @@
 """The job kind cleanup_jobs. Runners and pg_cron do the same upkeep; this job is a third way."""
 
-from jobrunner.job import Context, Job
 from jobrunner.kinds.cleanup.db import cleanup_step
+from jobrunner.model.job import Context, Job
 
 
 def cleanup_jobs(job: Job, ctx: Context) -> None:

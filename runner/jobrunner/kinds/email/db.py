@@ -6,7 +6,7 @@ import psycopg
 from psycopg.rows import args_row, scalar_row
 from psycopg.types.json import Jsonb
 
-from jobrunner.job import Job
+from jobrunner.model.job import Job
 
 BOOKMARK: Final = "next recipient"  # the name of a step
 

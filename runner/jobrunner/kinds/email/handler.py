@@ -6,7 +6,6 @@ from email.utils import format_datetime
 from typing import Final
 
 from jobrunner.errors import GaveWay, RateLimited, Snooze
-from jobrunner.job import Context, Job, needs
 from jobrunner.kinds.email.db import EmailMark, mark_email, record_email, record_email_sent
 from jobrunner.kinds.email.headers import header
 from jobrunner.kinds.email.keeping import KeepRule
@@ -24,6 +23,7 @@ from jobrunner.kinds.email.sessions import Loan, session_pool
 from jobrunner.kinds.email.settings import HOST, HOST_VALUE, SmtpSettings, check_smtp
 from jobrunner.kinds.email.tally import Tally
 from jobrunner.kinds.environ import read_settings
+from jobrunner.model.job import Context, Job, needs
 from jobrunner.payload.batch_counts import without_batch_counts
 
 PROVIDER: Final = "smtp"

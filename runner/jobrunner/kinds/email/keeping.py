@@ -7,7 +7,7 @@ So the only process that sends mail always keeps its sessions, and one of severa
 
 from dataclasses import dataclass
 
-from jobrunner.job import Context
+from jobrunner.model.job import Context
 from jobrunner.util.backlog import BacklogAware
 
 

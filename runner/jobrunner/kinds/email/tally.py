@@ -10,9 +10,9 @@ from hashlib import sha256
 from typing import Final
 
 from jobrunner.errors import PermanentError, Snooze
-from jobrunner.job import Context, Job
 from jobrunner.kinds.email.db import save_bookmark, take_bookmark
 from jobrunner.kinds.email.mail import Mail, MailUnavailable
+from jobrunner.model.job import Context, Job
 
 # How often a job on its last attempt checks whether the provider works again.
 OUTAGE_SNOOZE_SECONDS: Final = 3600.0

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg.rows import args_row, scalar_row
 
-from jobrunner.job import Job
+from jobrunner.model.job import Job
 
 type Connection = psycopg.Connection[Any]
 

@@ -10,7 +10,7 @@ import psycopg
 from psycopg.rows import args_row, tuple_row
 from psycopg.types.json import Jsonb
 
-from jobrunner.job import Job
+from jobrunner.model.job import Job
 
 
 class Delivery(NamedTuple):

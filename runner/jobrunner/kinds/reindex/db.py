@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg.rows import args_row
 
-from jobrunner.job import Job
+from jobrunner.model.job import Job
 
 
 class ReindexChunk(NamedTuple):

@@ -4,11 +4,11 @@ from time import monotonic, sleep
 from typing import Final
 
 from jobrunner.errors import Snooze
-from jobrunner.job import Context, Job
 from jobrunner.kinds.chunk_sizes import first_size, give_way
 from jobrunner.kinds.db import raise_if_released
 from jobrunner.kinds.errors import no_retry_for_bad_input
 from jobrunner.kinds.reindex.db import ReindexChunk, reindex_chunk
+from jobrunner.model.job import Context, Job
 
 # A chunk locks its rows until its commit, so this is how long a writer may wait.
 CHUNK_SECONDS: Final = 0.15

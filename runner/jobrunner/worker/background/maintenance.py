@@ -16,7 +16,7 @@ from jobrunner.db.queries.process import Kinds
 from jobrunner.db.queries.supervisor import describe_job
 from jobrunner.db.reconnect import OutageTracker
 from jobrunner.db.session import Session
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 from jobrunner.worker.config import RunnerConfig
 from jobrunner.worker.reporter import Reporter, report_failure
 from jobrunner.worker.service import Service

@@ -19,7 +19,7 @@ from jobrunner.db.queries.worker import Claimed, flush_claim, lease_states, rele
 from jobrunner.db.reconnect import is_transient
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 from jobrunner.worker.background.heartbeat import Heartbeat
 from jobrunner.worker.leases import Lease, Leases, keys
 from jobrunner.worker.reporter import note_left

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from jobrunner.platforms import new_event_loop
+from jobrunner.process.platforms import new_event_loop
 from jobrunner.worker.leases import Lease
 from jobrunner.worker.loop.job_threads import JobThreads, current_job
 from jobrunner.worker.loop.loop_monitor import Delay, LoopMonitor

@@ -11,7 +11,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from jobrunner.execution.tracebacks import place
-from jobrunner.logs import event
+from jobrunner.process.logs import event
 from jobrunner.worker.leases import Lease
 from jobrunner.worker.loop.job_threads import current_job
 

@@ -12,10 +12,10 @@ from jobrunner.db.queries.process import Kinds
 from jobrunner.errors import StuckError
 from jobrunner.execution.bulk import timed_out
 from jobrunner.execution.outcome import Outcome, released
-from jobrunner.job import traits_of
-from jobrunner.logs import job_event
-from jobrunner.worker.commit.completer import Completer
+from jobrunner.model.job import traits_of
+from jobrunner.process.logs import job_event
 from jobrunner.worker.config import RunnerConfig
+from jobrunner.worker.finish.completer import Completer
 from jobrunner.worker.leases import BulkLease, Lease, Leases
 from jobrunner.worker.loop.event_loop import EventLoop
 from jobrunner.worker.loop.loop_monitor import BLOCKED_SECONDS, Delay

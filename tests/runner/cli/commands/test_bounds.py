@@ -7,7 +7,7 @@ import pytest
 from factories.jobs import add_ended, call, claim, enqueue_many, make_kind, refused
 from factories.outbox import make_endpoint, make_events
 from incli import run
-from jobrunner.db.queries.webhooks import REPLAY_LIMIT
+from jobrunner.admin.queries.webhooks import REPLAY_LIMIT
 
 DEAD_DELIVERIES = """
     insert into mdm.aa_webhook_delivery (event_id, endpoint_id, status, completed_at)

@@ -6,7 +6,7 @@ import pytest
 
 import incli
 from factories.jobs import call, make_kind, make_tenant, rows
-from jobrunner.db.queries.limit_gaps import LimitGaps
+from jobrunner.admin.queries.limit_gaps import LimitGaps
 from runnerkit import run
 
 # What is said about a tenant's limit of two jobs at once, with a rate.

@@ -10,11 +10,10 @@ from factories.limits import pass_time, share_limit
 from factories.mail_jobs import states
 from jobrunner.db.queries.worker import take_token
 from jobrunner.kinds.email.handler import email_send
-from jobrunner.worker import rate_reader
 from jobrunner.worker.background import heartbeat
 from jobrunner.worker.config import Mode
-from jobrunner.worker.local_rates import Cap
-from jobrunner.worker.run import tokens
+from jobrunner.worker.limits import rate_reader, tokens
+from jobrunner.worker.limits.local_rates import Cap
 from runnerkit import drain, eventually, serving
 
 KIND = "email_send"

@@ -15,10 +15,10 @@ from factories.jobs import Connection, actions, age, enqueue, job, recover, stat
 from jobrunner.db.call import send
 from jobrunner.db.queries.worker import check_lease, claim_job, finish_job
 from jobrunner.errors import Cancelled, PermanentError, Snooze
-from jobrunner.job import Job
 from jobrunner.kinds import HANDLERS
 from jobrunner.kinds.reindex.db import reindex_chunk
 from jobrunner.kinds.reindex.handler import CHUNK_SECONDS, FIRST_ROWS, reindex
+from jobrunner.model.job import Job
 from sessions import background, result, wait_until_blocked
 
 Connect = Callable[..., Connection]

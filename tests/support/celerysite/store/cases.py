@@ -10,7 +10,7 @@ from celery.exceptions import TimeoutError
 from django.db import connection, transaction
 from django.test import SimpleTestCase, TestCase
 
-from jobrunner.app import PROJECT_JOBS
+from jobrunner.api.app import PROJECT_JOBS
 from jobrunner.celery import attach
 from jobrunner.django import handlers
 from jobrunner.django.config import dsn

@@ -20,7 +20,7 @@ from jobrunner.db.dsn import FUNCTION_VARIABLE, connect_error
 from jobrunner.db.dsn_function import DsnFunction
 from jobrunner.django.config import dsn_function, manage_py
 from jobrunner.integrations.django.setup import APP
-from jobrunner.launcher import launched_by, python
+from jobrunner.process.launcher import launched_by, python
 
 HELP_OPTIONS: Final = ("-h", "--help")
 

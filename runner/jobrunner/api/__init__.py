@@ -1,0 +1,1 @@
+"""What an application calls: it defines handlers, and enqueues and looks up their jobs."""

@@ -1,0 +1,1 @@
+"""`ctx.finish`: a handler completes its job in the application's transaction."""

@@ -1,0 +1,1 @@
+"""Failures that are not the job's fault, and so use no attempt."""

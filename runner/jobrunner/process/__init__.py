@@ -1,0 +1,1 @@
+"""The process around the jobs: its operating system, how it was started, its log and its event loop."""

@@ -1,0 +1,1 @@
+"""How kinds share the workers: in turns, with a reserve, or by giving way."""

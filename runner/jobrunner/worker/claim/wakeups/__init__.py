@@ -1,0 +1,1 @@
+"""When to claim: notifications, polls and the timer of schedules."""

@@ -1,0 +1,1 @@
+"""Commits a handler's writes together with its outcome."""

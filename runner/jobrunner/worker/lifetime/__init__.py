@@ -1,0 +1,1 @@
+"""The start and end of a runner: its lifespan hooks, memory and exit."""

@@ -1,0 +1,1 @@
+"""Rates and cool-downs: those that the database keeps, and those of this process."""
