@@ -83,7 +83,7 @@ def test_search_takes_an_option_as_a_word():
         ("docs/operate/nowhere.md", 2, "`jobrunner docs` lists the pages"),
         ("docs/../pyproject.toml", 2, "`jobrunner docs` lists the pages"),
         ("docs/operate/alerts.md#nowhere", 2, "`jobrunner docs docs/operate/alerts.md` prints the whole page"),
-        ("rate-limits.md", 2, "use docs/reference/rate-limits.md or docs/write-jobs/rate-limits.md"),
+        ("workflows.md", 2, "use docs/reference/workflows.md or docs/write-jobs/workflows.md"),
         ("zzyzx", 1, "try fewer"),
     ],
 )
