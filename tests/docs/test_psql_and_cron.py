@@ -17,8 +17,8 @@ from servers.cluster import ROOT, server_with_pg_cron
 
 SAME_DATABASE = "operate/retention.md", "Maintenance with pg_cron"
 OTHER_DATABASE = "operate/retention.md", "pg_cron in another database"
-SQL_JOBS = "write-jobs/sql-jobs.md", "Jobs in SQL"
-SQL_JOB_ENTRY = "write-jobs/sql-jobs.md", "Run SQL jobs with pg_cron"
+SQL_JOBS = "write-jobs/programs-and-sql.md", "Jobs in SQL"
+SQL_JOB_ENTRY = "write-jobs/programs-and-sql.md", "Run SQL jobs with pg_cron"
 RESTORE = "operate/backups.md", "Restore a dump"
 REMOVE_ENTRIES = "reference/installation.md", "Remove the pg_cron entries"
 WORK_DONE = ["lost|pending", "cleanup_jobs|done", "drop_baskets|done", "report|pending"]

@@ -98,7 +98,7 @@ def contents(conn):
 
 def test_subscriber_takes_over_after_the_steps_of_the_manual(connect):
     publish, subscribe, caught_up, unsubscribe, advance, take_over = (
-        block.text for block in blocks(ROOT / "docs/operate/logical-replication.md")
+        block.text for block in blocks(ROOT / "docs/operate/high-availability.md") if block.language == "postgresql"
     )
     with running_server(migrated=True, **SETTINGS) as server:
         old = connect(dsn=server.dsn())
