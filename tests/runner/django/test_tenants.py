@@ -92,9 +92,7 @@ def test_sign_up_under_old_code_and_a_producers_login_leaves_the_queue_alone(emp
     install_into(tmp_path / "libraries", "django-tenants")
     where = conninfo_to_dict(empty_dsn)
     database = {"NAME": where["dbname"], "HOST": where["host"], "PORT": where["port"]}
-    [recipe] = (
-        each.text for each in blocks(ROOT / "docs" / "reference" / "django.md") if "schema_context" in each.text
-    )
+    [recipe] = (each.text for each in blocks(ROOT / "docs/start/django.md") if "schema_context" in each.text)
     for name, text in (FILES | {"shop/jobs.py": recipe}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text % {"database": database})
