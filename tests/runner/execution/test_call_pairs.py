@@ -26,7 +26,7 @@ OTHERS |= {"take_token", "local_tokens"}  # worker/test_work_tokens.py has these
 
 def read_table():
     """Return the cell of each row and column, by their names without markup."""
-    section = (ROOT / "docs/reference/transactions.md").read_text().partition("## Combining calls")[2]
+    section = (ROOT / "docs/write-jobs/database-writes.md").read_text().partition("## Combining calls")[2]
     lines = re.search(r"^\| First.*?\n\n", section, re.MULTILINE | re.DOTALL)[0].replace("`", "").strip().splitlines()
     [_, *columns], _, *rows = ([cell.strip() for cell in line.strip("|").split("|")] for line in lines)
     return {(row, column): cell for row, *cells in rows for column, cell in zip(columns, cells, strict=True)}

@@ -52,7 +52,7 @@ sentry_sdk.init(before_send=scrub)
 
 
 def recipes():
-    page = blocks(ROOT / "docs" / "write-jobs" / "middleware.md")
+    page = blocks(ROOT / "docs" / "write-jobs" / "handlers.md")
     hook, logging = (each.text for each in page if "sentry_sdk.init" in each.text)
     return {"hook": hook, "logging": logging, "none": "sentry_sdk.init()", "own scrubber": SCRUBBER}
 

@@ -194,7 +194,7 @@ def app_folder(request, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("recipe", ["hook", "logging"])
 def test_sentry_recipe_reports_what_it_says_and_the_applications_log_stays(conn, dsn, app_folder, recipe):
-    page = blocks(ROOT / "docs" / "write-jobs" / "middleware.md")
+    page = blocks(ROOT / "docs" / "write-jobs" / "handlers.md")
     hook, logging = (each.text for each in page if "sentry_sdk.init" in each.text)
     (app_folder / "painter.py").write_text(SENTRY_APP + (hook if recipe == "hook" else logging))
     make_kind(conn, "paint", base_delay="1 hour")
