@@ -12,9 +12,10 @@ from servers.cluster import ROOT
 
 FOLDER = ROOT / "docs/built-in-jobs"
 GUIDES = (
-    "email", "email-support", "imports", "search", "reindexing", "webhooks", "virus-scans", "index-builds", "pausing",
+    "email", "email-support", "imports", "search", "reindexing", "webhooks", "virus-scans", "index-builds",
+    "../reference/built-in-jobs",
 )  # fmt: skip
-NEEDS = re.compile(r"You need the built-in jobs, which `(.+?)` installs.* \[the logins? .+?\]\((.+?)#(.+?)\)")
+NEEDS = re.compile(r"You need the built-in jobs, which `(.+?)` installs.*? \[the logins? .+?\]\((.+?)#(.+?)\)")
 
 
 class Reader:
@@ -32,9 +33,9 @@ class Reader:
 
     def follow_guide(self, name):
         path = FOLDER / f"{name}.md"
-        [(install, page, anchor)] = NEEDS.findall(path.read_text(encoding="utf-8"))
+        [(install, page, anchor)] = NEEDS.findall(" ".join(path.read_text(encoding="utf-8").split()))
         if not self._has_logins:
-            logins = section(FOLDER / page, anchor)
+            logins = section(path.parent / page, anchor)
             self._page.write_text(f"<!-- as installer -->\n```console\n$ {install}\n```\n{logins}", encoding="utf-8")
             self.follow(self._page)
             self._has_logins = True

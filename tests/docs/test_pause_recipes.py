@@ -16,7 +16,7 @@ from jobrunner import schema
 from runnerkit import eventually
 from servers.cluster import ROOT, make_base, missing
 
-RECIPES = [block.text for block in blocks(ROOT / "docs/built-in-jobs/pausing.md") if block.needs_cron]
+RECIPES = [block.text for block in blocks(ROOT / "docs/reference/built-in-jobs.md") if block.needs_cron]
 AT_NIGHT, FOR_STANDBY = (recipe.split("$$")[1] for recipe in RECIPES)
 
 

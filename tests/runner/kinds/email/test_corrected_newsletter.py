@@ -14,7 +14,7 @@ from jobrunner.worker.run.context import JobContext
 from runnerkit import drain, eventually, serving
 from servers.cluster import ROOT
 
-BLOCKS = [block.text for block in blocks(ROOT / "docs/built-in-jobs/email.md")]
+BLOCKS = [block.text for block in blocks(ROOT / "docs/built-in-jobs/email-support.md")]
 FIRST = next(number for number, text in enumerate(BLOCKS) if "pause_kind" in text)
 PAUSE, COUNT_RUNNING, CORRECT, RESUME = BLOCKS[FIRST : FIRST + 4]
 HANDLERS = {"email_send": email_send}

@@ -96,7 +96,7 @@ def test_send_email_accepts_an_encoded_word_that_only_seems_to_have_a_line_break
 
 
 def test_the_manual_lists_the_keys_that_both_know():
-    reference = (ROOT / "docs/reference/built-in-jobs.md").read_text().split("### Email payload")[1].split("\n\n")[1]
+    reference = (ROOT / "docs/built-in-jobs/email.md").read_text().split("## Email payload")[1].split("\n\n")[1]
     assert set(re.findall(r"^\| `(\w+)`", reference, re.MULTILINE)) == KEYS
     [in_sql] = re.findall(r"c_keys constant .*{(.*)}", (ROOT / "sql/kinds/email/_payload.sql").read_text())
     assert set(in_sql.split(",")) == KEYS
