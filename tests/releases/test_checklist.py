@@ -11,5 +11,5 @@ def test_queries_of_the_checklist_run_on_the_last_release(server_of, released, c
     assert checklists
     conn = connect(dsn=server_of(released(RELEASED[-1])).dsn())
     conn.execute("set default_transaction_read_only = on")
-    for query in re.findall(r"`(select [^`]+)`", checklists.partition("\n## ")[0]):
+    for query in re.findall(r"`(?:postgresql\n)?(select [^`]+)`", checklists.partition("\n## ")[0]):
         conn.execute(query)

@@ -19,11 +19,11 @@ CHECKLISTS = ("docs/operate/upgrades.md", "docs/reference/older-upgrades.md")
 MEND = r"do \$mend\$.*"
 
 
-def quoted_in_row(title):
-    """Return what a row of the checklist has in backticks, by its first word."""
+def quoted_in_item(title):
+    """Return what an item of the checklist has in backticks, by its first word."""
     text = "".join((ROOT / page).read_text(encoding="utf-8") for page in CHECKLISTS)
-    [row] = re.findall(rf"(?m)^\| \*\*{title}.*", text)
-    return {each.split()[0]: each for each in re.findall(r"`([^`]+)`", row)}
+    [item] = re.findall(rf"(?ms)^\*\*{title}.*?(?=\n\n\*\*|\n#)", text)
+    return {each.split()[0]: each for each in re.findall(r"`+(?:postgresql\n)?([^`]+)`+", item)}
 
 
 def filled(statement, **blanks):
@@ -65,7 +65,7 @@ def test_writes_have_their_former_effects_after_the_remedies(released, how):
         run_old_file(platform, released)
         assert differences(expected, Recorder(platform.copy("unmended"), tables).effects()) != []
 
-        paths, times, enums = map(quoted_in_row, ("Functions whose path", "Timestamps that", "Text columns that"))
+        paths, times, enums = map(quoted_in_item, ("Functions whose", "Timestamps that", "Text columns that"))
         with platform.connect("installer") as conn:
             routines = [name for name, _ in conn.execute(paths["select"])]
             assert sorted(routines) == ["mdm.check_word()", "mdm.log_change()"]
@@ -117,7 +117,7 @@ def test_trigger_that_a_restore_has_lost_comes_back_and_survives_the_next_one(re
         copy = database.copy(name, template="template0")
         execute(program(database.server, "psql"), "-Xq", "-f", tmp_path / name, copy.superuser_dsn)
         with copy.connect("installer") as conn:
-            return copy, [name for (name,) in conn.execute(quoted_in_row("Such a database")["select"])]
+            return copy, [name for (name,) in conn.execute(quoted_in_item("Such a database")["select"])]
 
     with unplanned_platform("policy") as platform:
         file = run_old_file(platform, released)

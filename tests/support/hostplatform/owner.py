@@ -49,7 +49,7 @@ def reflect(dsn, only=None):
 
 def proposed_changes(dsn, metadata):
     """Return what Alembic's autogenerate proposes, with the manual's filter."""
-    [block] = blocks(ROOT / "docs/operate/schema-diffs.md")
+    [block] = [each for each in blocks(ROOT / "docs/operate/copies.md") if each.lines[0] == "# diff_filter.py"]
     module = {}
     exec(block.text, module)
     with reflecting(dsn) as connection, EnvironmentContext(Config(), None) as environment:
