@@ -73,14 +73,15 @@ def test_job_that_had_only_saved_its_step_before_the_upgrade_hands_its_numbers_o
 
 
 def test_number_goes_to_a_child_whichever_runner_takes_a_turn(fleet):
-    cases = [*product(TURNS, HANDED_ON, (False, True))]
+    # 0.18.0 cannot read a list of children that a new runner has saved. The checklist says to stop it first.
+    cases = [*product([turns for turns in TURNS if not turns.endswith("no")], HANDED_ON, (False, True))]
     ids = fleet.run([(turns, "hand_on", {"case": case, "from_child": source}) for turns, case, source in cases])
 
     # Only a workflow that began on a new runner is refused, and only where its child would get text.
     dead = {
         job_id: case for case, job_id in zip(cases, ids, strict=True) if job(fleet.conn, job_id)["status"] != "done"
     }
-    assert {*dead.values()} == {*product(("non", "nno", "nnn"), ("price, unannotated", "dict"), (False, True))}
+    assert {*dead.values()} == {*product(("non", "nnn"), ("price, unannotated", "dict"), (False, True))}
     assert all("would arrive as text" in fleet.effects(job_id)[0] for job_id in dead)
     fleet.replay(dead, REPAIRED="1")
 

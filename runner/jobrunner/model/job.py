@@ -218,34 +218,36 @@ class Traits:
     `functools.wraps` carries it over to a wrapper. Fields are typed `Any` if their class is in a higher layer.
     """
 
+    # What registration writes.
     kind_settings: Mapping[str, Any] | None = None  # None: the kind is not registered from the code
     kind_schedule: Mapping[str, Any] | None = None
+    kind_limits: Sequence[Any] = ()  # each a `settings.SharedLimit` that its `Jobs` declares, joined or not
+    kind_prefix: str = ""  # what its `Jobs` puts before the name of each kind
+    retired_kinds: Sequence[str] = ()  # registration drops their schedules, and cancels their waiting jobs
+    application: Any = None  # a `deploy.applications.Application`, which registration records
+    unannotated_on_death: str | None = None  # the kind of its `on_death` handler, if that gets `dead` as a dict
+
+    # Which runners serve it.
     kind_queue: str | None = None  # the label that --queues selects
+    needs: Need | None = None
+    is_optional: bool = False  # a runner leaves the kind out if the database lacks it
+    joins_any_kind: bool = False  # like `joins_any_queue`, also under --kinds; it runs last, so it needs no turn
+
+    # How a runner calls it.
     kind_bulk: Bulk | None = None
     kind_lifespans: Sequence[Any] = ()  # each a `lifespan.Lifespan`
-    needs: Need | None = None
     cleanup_seconds: float | None = None  # how long it may take to stop after a cancellation
+    may_hang: bool = False  # so its jobs get only some of a runner's workers; see `worker.claim.sharing.reserve`
+    starts_for_free: bool = False  # its jobs take no token of the runner's rates; it pays with `ctx.local_tokens`
 
     # Only the Celery integration sets these.
     lifecycle: Any = None  # a `cli.run.lifecycle.Lifecycle`, which is told when the command starts and stops
     owns_process: Callable[[Any], None] | None = None  # see `cli.run.main_thread`; it gets the `RunnerConfig`
-    is_optional: bool = False  # a runner leaves the kind out if the database lacks it
     # Gets the handler and the names in --queues that no handler has, and returns handlers for those queues.
     serve_queues: Callable[[Handler, Collection[str]], dict[str, Handler]] | None = None
     clash_remedy: str | None = None  # the advice if two handlers of its sort have one kind
     joins_any_queue: bool = False  # --queues selects it together with any handler that has the same `lifecycle`
     place_of_queue: Callable[[str], QueuePlace] | None = None  # see `worker.claim.sharing.queue_turns`
-
-    kind_limits: Sequence[Any] = ()  # each a `settings.SharedLimit` that its `Jobs` declares, joined or not
-    may_hang: bool = False  # so its jobs get only some of a runner's workers; see `worker.claim.sharing.reserve`
-
-    # New fields go last, because the positions are released.
-    unannotated_on_death: str | None = None  # the kind of its `on_death` handler, if that gets `dead` as a dict
-    retired_kinds: Sequence[str] = ()  # registration drops their schedules, and cancels their waiting jobs
-    application: Any = None  # a `deploy.applications.Application`, which registration records
-    kind_prefix: str = ""  # what its `Jobs` puts before the name of each kind
-    joins_any_kind: bool = False  # like `joins_any_queue`, also under --kinds; it runs last, so it needs no turn
-    starts_for_free: bool = False  # its jobs take no token of the runner's rates; it pays with `ctx.local_tokens`
 
 
 _TRAIT_DEFAULTS: Final = {each.name: each.default for each in fields(Traits)}

@@ -1,4 +1,4 @@
--- The part of save_late_outcomes that records errors.
+-- The part of save_late_outcomes that records errors. Only the test helpers of 0.19.0 call it.
 create or replace function mdm.save_late_errors(p_job_ids bigint[], p_lease_nos bigint[], p_errors text[])
 returns void
 language plpgsql

@@ -49,12 +49,9 @@ class Match(NamedTuple):
     changed: Sequence[str] = ()
 
 
-def save_items(items: Sequence[Item], numbers: SavedNumbers | None = None) -> SavedFields:
+def save_items(items: Sequence[Item]) -> SavedFields:
     """Return what `match_items` needs to know of a list."""
-    fields = [*map(_fields_of, items)]
-    if numbers:
-        _add_text_forms(fields, items, numbers)
-    return _pack(fields)
+    return _pack([*map(_fields_of, items)])
 
 
 def match_items(saved: SavedFields, items: Sequence[Item], numbers: SavedNumbers | None = None) -> Match:
@@ -157,7 +154,7 @@ def _columns(items: Sequence[Fields]) -> dict[str, dict[int, str]]:
     return dict(columns)
 
 
-# -- a number from a step or child is text to a runner of 0.18.0, and identifies the same item in both forms
+# -- 0.18.0 saved a number from a step or child as text, and both forms identify the same item
 
 
 def _text_forms(
@@ -176,22 +173,8 @@ def _text_forms(
                 yield group, path, texts
 
 
-def _add_text_forms(fields: list[Fields], items: Sequence[Item], numbers: SavedNumbers) -> None:
-    """Save both forms under paths of their own. 0.18.0 takes the one that it has for a renamed argument.
-
-    It follows a renaming only from the top level, if every item has the argument, and no other has the same values.
-    """
-    forms = [each for each in _text_forms(fields, items, numbers) if all(each[2])]
-    alike = Counter(tuple(sorted(texts)) for _, _, texts in forms)
-    for group, path, texts in forms:
-        if alike[tuple(sorted(texts))] == 1:
-            flat = path.replace(".", ":").replace(":", ".", 1)
-            for own, text in zip(group, texts, strict=True):
-                own[flat + AS_NUMBER] = own.pop(path)
-                own[flat + AS_TEXT] = text
-
-
 def _without_text_forms(fields: Fields) -> Fields:
+    """0.19.0 saved both forms, under marked paths in which ":" stands for each dot after the first."""
     return {
         path.removesuffix(AS_NUMBER).replace(":", ".") if path.endswith(AS_NUMBER) else path: digest
         for path, digest in fields.items()

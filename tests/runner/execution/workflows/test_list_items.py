@@ -188,13 +188,25 @@ NUMBERS = SavedNumbers(dict(enumerate(map(Decimal, ("9.90", "0.50")))), {7, 8})
     ],
 )
 def test_saved_number_identifies_an_item_as_its_text_did(as_text, as_numbers):
-    for saved in (save_items(as_text), save_items(as_numbers), save_items(as_numbers, NUMBERS)):
+    for saved in (save_items(as_text), save_items(as_numbers)):
         match = match_items(saved, as_numbers[::-1], NUMBERS)
         assert match.places == SWAPPED
         assert not match.changed
 
 
+def test_list_that_was_saved_in_both_forms_is_still_read():
+    saved_by_0_19 = {
+        "sort": ["xC9uNlb3"],
+        "payload.line:sku~number": ["r+Q5t0AIZE811yMJ"],
+        "payload.line:sku~text": ["MPceqHrUm6nG5FE5"],
+        "payload.price~number": ["IfYNBv8mGdT+FFNH"],
+        "payload.price~text": ["unrjUJO6nn2aTQM4"],
+    }
+    items = [{"job_kind": "sell", "payload": {"line": {"sku": s}, "price": p}} for s, p in ((8, 0.5), (7, 9.9))]
+    assert match_items(saved_by_0_19, items, NUMBERS) == (SWAPPED, [])
+
+
 @pytest.mark.parametrize("before", [[new("7"), new("8")], [new(7), new(8)]])
 def test_list_with_another_number_is_refused(before):
     with pytest.raises(NoMatch, match="another list"):
-        match_items(save_items(before, NUMBERS), [new(7), new(9.9)], NUMBERS)
+        match_items(save_items(before), [new(7), new(9.9)], NUMBERS)
