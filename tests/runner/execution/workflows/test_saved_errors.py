@@ -4,6 +4,9 @@ import json
 import logging
 import os
 import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -179,3 +182,20 @@ def test_error_with_state_of_its_own_is_refused_when_it_is_saved():
         pydantic.TypeAdapter(int).validate_python("x")
     with pytest.raises(CannotRebuild, match="ValidationError cannot be built"):
         save_error(raised.value, 0)
+
+
+def test_error_is_rebuilt_while_another_job_imports_its_module(tmp_path, monkeypatch):
+    gate = SimpleNamespace(has_begun=threading.Event(), may_end=threading.Event())
+    monkeypatch.setitem(sys.modules, "import_gate", gate)
+    monkeypatch.syspath_prepend(tmp_path)
+    source = "import import_gate as gate; gate.has_begun.set(); gate.may_end.wait()\nclass Declined(Exception): pass"
+    (tmp_path / "slow_provider.py").write_text(source)
+    saved = json.dumps({**json.loads(save_error(Exception("no"), 0)), "class": ["slow_provider", "Declined"]})
+
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(rebuild_error, saved, stop)
+        gate.has_begun.wait()
+        second = pool.submit(rebuild_error, saved, stop)
+        wait([second], timeout=0.2)
+        gate.may_end.set()
+    assert type(first.result()) is type(second.result()) is sys.modules.pop("slow_provider").Declined
