@@ -3,6 +3,7 @@
 Opening and ending a session takes eight round trips. But `max_running` does not count an idle session, which may take
 the place that another process needs at the server, and a process that gets no session starts a cool-down for all mail.
 So the only process that sends mail always keeps its sessions, and one of several only if it is about to use them.
+Senders in other databases are not seen. If one starts while this process holds all sessions, it may cool down once.
 """
 
 from dataclasses import dataclass
