@@ -1,6 +1,7 @@
 """bin/bench: runs scenarios one after the other on a durable server of its own and prints what was measured."""
 
 import argparse
+import os
 import platform
 import subprocess
 import sys
@@ -148,6 +149,7 @@ def main(arguments: list[str] | None = None) -> int:
             parser.error(
                 f"{bench.server.bin} has no pgbench: set JOBRUNNER_PG_BIN to one that has (Debian: postgresql-15)"
             )
+        bench.version("cores", str(os.process_cpu_count()))
         bench.version("mdm jobs", version("mdm-jobs"))
         bench.version("Python", platform.python_version())
         bench.version(
