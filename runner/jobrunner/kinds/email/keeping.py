@@ -17,7 +17,7 @@ class KeepRule:
     """The decision for one job."""
 
     ctx: Context
-    is_only_runner: bool = False  # as of the job's latest mark
+    is_only_runner: bool = False  # as of the job's latest mark; a crashed process still counts for up to 90 seconds
 
     def may_keep(self) -> bool:
         """The pool asks after the job's last mail, and again for as long as the session is idle."""

@@ -27,6 +27,7 @@ MAX_POSTS_RESPONSIVE: Final = 256  # for one that has answered
 MAX_POSTS_UNPROVEN: Final = 128  # for any other
 
 # The most deliveries claimed per connection: enough to keep posting while the database records results.
+# It also bounds what a crash repeats, the posts without a recorded result: by default 128 for each endpoint.
 AHEAD: Final = 16
 AHEAD_SECONDS: Final = 1.0
 FRESH_SECONDS: Final = 1.5
