@@ -25,6 +25,7 @@ from jobrunner.errors import (
 from jobrunner.model.job import Job
 from jobrunner.model.requirements import needs
 from jobrunner.model.settings import LimitSettings, Options, Settings, SharedLimit
+lazy import jobrunner.schedules as schedules  # noqa: F401 - the reference shows this path
 
 __all__ = [
     "AsyncContext",
