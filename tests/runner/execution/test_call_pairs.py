@@ -21,7 +21,7 @@ from servers.cluster import ROOT
 MARK = "insert into mark values (%s, %s)"
 CALLS = {"write", "connection", "chunk", "chunk.finish", "step", "wait", "sleep", "continue_with", "give_way", "finish"}
 OTHERS = {"progress", "cancelled", "stopping", "raise_if_cancelled", "logger"}
-OTHERS |= {"take_token", "local_tokens"}  # worker/test_work_tokens.py has these
+OTHERS |= {"take_token", "local_tokens"}  # worker/limits/test_work_tokens.py has these
 
 
 def read_table():
