@@ -44,7 +44,7 @@ def test_exporter_serves_due_jobs_and_warnings_without_a_runner(conn, dsn):
 
 def test_other_loggers_use_the_log_format():
     program = """import logging
-from jobrunner import logs
+from jobrunner.process import logs
 logs.setup("json", logging.INFO)
 with logs.kept():
     logger = logging.getLogger("shop")
