@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 from collections.abc import Awaitable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -61,6 +62,7 @@ class InlineAttempt(Attempt):
     """
 
     def __init__(self, caller: Caller, *, is_job: bool = True, is_atomic: bool = False) -> None:
+        self._pid = os.getpid()
         self.caller = caller
         self.saved: dict[str, str] = {}
         self.lease_key = (0, 0)

@@ -6,6 +6,7 @@ import pytest
 
 from factories.jobs import enqueue, make_kind, statuses, value
 from jobrunner.db.forks import FORKED
+from jobrunner.execution.attempt import WRITE_IN_CHILD
 from runnerkit import drain
 
 pytestmark = [
@@ -66,3 +67,15 @@ def test_child_that_opens_the_connection_can_read_but_loses_no_write_in_silence(
 
     run_job(handler)
     assert answers == [7, FORKED]
+
+
+def test_child_cannot_record_a_write_that_would_never_commit(conn, run_job):
+    answers = []
+
+    def handler(job, ctx):
+        answers.append(in_child(lambda: ctx.write(INSERT)))
+        ctx.write(INSERT)
+
+    run_job(handler)
+    assert answers == [WRITE_IN_CHILD]
+    assert value(conn, "select count(*) from public.item") == 1
