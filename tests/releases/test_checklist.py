@@ -1,4 +1,4 @@
-"""The queries of the newest checklist run before the upgrade, and so must fit the last release's schema."""
+"""The newest checklist is all that a user follows, and its queries run before the upgrade."""
 
 import re
 
@@ -13,3 +13,10 @@ def test_queries_of_the_checklist_run_on_the_last_release(server_of, released, c
     conn.execute("set default_transaction_read_only = on")
     for query in re.findall(r"`(?:postgresql\n)?(select [^`]+)`", checklists.partition("\n## ")[0]):
         conn.execute(query)
+
+
+def test_checklist_names_the_sections_of_the_changelog_that_ask_for_action():
+    release = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## ")[1]
+    checklist = (ROOT / "docs/operate/upgrades.md").read_text(encoding="utf-8").split("\n### To ")[1]
+    sections = re.findall(r"^### (Correct your copies|Security)$", release, re.MULTILINE)
+    assert [name for name in sections if f'"{name}"' not in " ".join(checklist.split())] == []
