@@ -27,7 +27,7 @@ assert jobrunner.celery.internals.signal_number("SIGKILL") == 9
 HANDLERS = """
 import time
 from jobrunner import Jobs
-from jobrunner.worker import hooks
+from jobrunner.worker.lifetime import hooks
 
 hooks.CLOSE_SECONDS = 0.1
 jobs = Jobs()

@@ -23,7 +23,7 @@ CHATTY = """
 import logging, sys, threading
 from jobrunner import Jobs
 from jobrunner.cli.run import signals, stalled_reader
-from jobrunner.worker import stalls
+from jobrunner.worker.faults import stalls
 
 stalled_reader.PATIENCE_SECONDS = 0.5
 stalls.BLOCKED_LOG_SECONDS = 2
