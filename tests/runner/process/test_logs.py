@@ -6,7 +6,6 @@ import logging
 import os
 import pty
 import subprocess
-from collections.abc import Iterator
 
 import pytest
 
@@ -21,16 +20,13 @@ PARENT = f"00-{TRACE}-00f067aa0ba902b7-01"
 
 
 @pytest.fixture
-def written() -> Iterator[io.StringIO]:
-    """What is logged, instead of stderr; the logger is as before afterwards."""
+def written() -> io.StringIO:
+    """What is logged, instead of stderr."""
     out = io.StringIO()
-    before = (list(logs.logger.handlers), logs.logger.level, logs.logger.propagate)
     handler = logging.StreamHandler(out)
     logs.logger.handlers, logs.logger.propagate = [handler], False
     logs.logger.setLevel(logging.INFO)
-    yield out
-    logs.logger.handlers, level, logs.logger.propagate = before
-    logs.logger.setLevel(level)
+    return out
 
 
 @pytest.mark.parametrize(
