@@ -154,6 +154,8 @@ async def workflow_async(ctx: AsyncContext, order_id: int) -> None:
     workflow_async.new(order_id="8")  # wrong
     ctx.wait("approval", Signal("go"))  # wrong
     ctx.step("charge", print)  # wrong
+    await ctx.take_token()
+    ctx.take_token()  # wrong
 
 
 def write(ctx: Context, bulk_ctx: BulkContext, order_id: int) -> None:

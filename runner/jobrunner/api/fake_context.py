@@ -101,9 +101,10 @@ class FakeContext:
         """Accept the call. It never ends the run, because no other job is waiting."""
         self._attempt().give_way()
 
-    def take_token(self) -> None:
-        """Accept the call, because no rate applies."""
-        self._attempt().take_token()
+    def take_token(self) -> Any:
+        """Accept the call, because no rate applies. In an async handler, await it."""
+        attempt = self._attempt()
+        return attempt.take_token_async() if _is_in_coroutine(sys._getframe(1)) else attempt.take_token()
 
     def raise_if_cancelled(self) -> None:
         """Raise `Cancelled` if `cancelled` is true."""

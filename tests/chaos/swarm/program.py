@@ -4,7 +4,6 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import psycopg
@@ -68,9 +67,8 @@ class Program:
 
     async def take_token(self) -> None:
         """Pay for two calls, because the job's start has paid for one. Each is a step, so a later run goes on."""
-        pay = partial(asyncio.to_thread, self.ctx.take_token) if self.is_async else self.ctx.take_token
         for number in range(2):
-            await self._answer(self.ctx.step(f"token {self.place} {number}", pay))
+            await self._answer(self.ctx.step(f"token {self.place} {number}", self.ctx.take_token))
 
     async def progress(self) -> None:
         self.ctx.progress(self.place, None, self.job.payload["secret"])

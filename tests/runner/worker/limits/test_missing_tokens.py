@@ -4,8 +4,10 @@ import asyncio
 import re
 import threading
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from inspect import iscoroutinefunction
 from pathlib import Path
 from time import monotonic
 
@@ -29,7 +31,7 @@ def pay(ctx, send, number):
 
 
 async def pay_async(ctx, send, number):
-    await asyncio.to_thread(ctx.take_token)
+    await ctx.take_token()
     await asyncio.sleep(0.03)  # a task that is cancelled here has used its token in vain
     send(number)
     await asyncio.sleep(0.03)  # and here it would repeat its call
@@ -135,6 +137,17 @@ async def async_no_steps(ctx, send):
         await pay_async(ctx, send, number)
 
 
+async def async_in_threads(ctx, send):
+    for number in CALLS:
+        await asyncio.to_thread(pay, ctx, send, number)
+
+
+async def async_gathers_tokens(ctx, send):
+    await asyncio.gather(*(ctx.take_token() for _ in CALLS))
+    for number in CALLS:
+        send(number)
+
+
 async def async_inside_steps(ctx, send):
     for number in CALLS:
         await ctx.step(str(number), partial(pay_async, ctx, send, number))
@@ -168,6 +181,8 @@ SHAPES = [
     catches_and_waits,
     catches_and_fails,
     async_no_steps,
+    async_in_threads,
+    async_gathers_tokens,
     async_inside_steps,
     async_task_group,
     async_gathers_errors,
@@ -183,7 +198,7 @@ def handlers_of(shape, calls):
     async def on_loop(job, ctx):
         await plain(job, ctx)
 
-    return {KIND: on_loop if shape.__name__.startswith("async") else plain}
+    return {KIND: on_loop if iscoroutinefunction(shape) else plain}
 
 
 def limit(conn, where, per_second, burst=1, **settings):
@@ -348,7 +363,7 @@ def test_burst_that_takes_all_workers_gives_them_up_as_its_jobs_end(conn, dsn):
     assert max(counts) == 4
 
 
-@pytest.mark.parametrize("shape", [no_steps, async_no_steps])
+@pytest.mark.parametrize("shape", [no_steps, async_no_steps, async_in_threads])
 @pytest.mark.parametrize("end", ["cancel", "timeout", "shutdown"])
 def test_job_that_waits_can_be_stopped(conn, dsn, shape, end):
     settings = {"handler_timeout": "1 second", "max_attempts": 1} if end == "timeout" else {}
@@ -365,6 +380,74 @@ def test_job_that_waits_can_be_stopped(conn, dsn, shape, end):
     assert statuses(conn) == {{"cancel": "failed", "timeout": "dlq", "shutdown": "pending"}[end]: 1}
     if end == "timeout":
         assert "including its waits in take_token()" in job(conn, job_id)["last_error"]
+
+
+def test_async_jobs_that_wait_hold_no_thread_of_the_application_and_no_connection(conn, dsn):
+    jobs = Jobs()
+    calls = []
+
+    @jobs.handler(max_rate="1/h", burst=30)
+    async def paying(ctx: Context):
+        await async_no_steps(ctx, calls.append)
+
+    async def application():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+        async with jobs.running(dsn, concurrency=30, grace=0), asyncio.timeout(60):
+            await asyncio.to_thread(eventually, lambda: len(calls) == 30)
+            await asyncio.to_thread(eventually, lambda: value(conn, "select min(spare) < 0 from mdm.aa_job_bucket"))
+            assert statuses(conn) == {"running": 30}
+            assert value(conn, "select count(*) from pg_stat_activity where application_name ~ 'worker-'") == 0
+
+    jobs.install(dsn)
+    with conn.transaction():
+        for _ in range(30):
+            paying.enqueue(conn)
+    asyncio.run(application())
+    assert calls == [0] * 30
+
+
+async def forgets_each(ctx, send):
+    no_steps(ctx, send)
+
+
+async def forgets_last(ctx, send):
+    await pay_async(ctx, send, 0)
+    pay(ctx, send, 1)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(("shape", "count"), [(forgets_each, 1), (forgets_last, 2)])
+def test_token_that_is_not_awaited_stops_the_job_without_a_retry(conn, dsn, shape, count):
+    job_id = enqueue(conn, make_kind(conn, KIND))
+    calls = []
+    drain(dsn, handlers_of(shape, calls))
+    assert len(calls) == count
+    assert (job(conn, job_id)["status"], job(conn, job_id)["attempts"]) == ("dlq", 1)
+    assert "write `await ctx.take_token()`" in job(conn, job_id)["last_error"]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("shape", [forgets_each, forgets_last])
+def test_async_handler_that_a_test_calls_must_await_its_tokens_too(shape):
+    @Jobs().handler
+    async def paying(ctx: Context):
+        await shape(ctx, lambda number: None)
+
+    with pytest.raises(RuntimeError, match="never awaited"):
+        asyncio.run(testing.call(paying, {}, testing.FakeContext()))
+
+
+@pytest.mark.parametrize("shape", [async_no_steps, async_in_threads, async_inside_steps, async_gathers_tokens])
+def test_async_handler_gets_its_tokens_without_a_runner(shape):
+    calls = []
+
+    @Jobs().handler(max_rate="1/h", burst=1)
+    async def paying(ctx: Context):
+        await shape(ctx, calls.append)
+
+    asyncio.run(paying.run())
+    asyncio.run(shape(testing.FakeContext(), calls.append))
+    assert calls == [*CALLS] * 2
 
 
 def test_shutdown_lets_a_job_wait_for_tokens_that_come_within_the_grace_period(conn, dsn):
