@@ -1,5 +1,6 @@
 """An exception is saved as JSON and built again, or else says clearly why not."""
 
+import importlib
 import json
 import logging
 import os
@@ -199,3 +200,14 @@ def test_error_is_rebuilt_while_another_job_imports_its_module(tmp_path, monkeyp
         wait([second], timeout=0.2)
         gate.may_end.set()
     assert type(first.result()) is type(second.result()) is sys.modules.pop("slow_provider").Declined
+
+
+def test_error_is_saved_and_rebuilt_while_the_import_of_its_module_runs_the_jobs(tmp_path, monkeypatch):
+    with ThreadPoolExecutor() as pool:
+        runner = SimpleNamespace(run=lambda error: pool.submit(again, error).result(timeout=10))
+        monkeypatch.setitem(sys.modules, "import_runner", runner)
+        monkeypatch.syspath_prepend(tmp_path)
+        source = "import import_runner\nclass Declined(Exception): pass\nrebuilt = import_runner.run(Declined())"
+        (tmp_path / "unguarded_worker.py").write_text(source)
+        worker = importlib.import_module("unguarded_worker")
+    assert type(worker.rebuilt) is sys.modules.pop("unguarded_worker").Declined
