@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from inspect import CO_COROUTINE, isasyncgen, isawaitable, iscoroutine, isgenerator
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, isasyncgen, isawaitable, iscoroutine, isgenerator
 from types import FrameType
 from typing import Any, Final
 from uuid import UUID
@@ -104,7 +104,9 @@ class FakeContext:
     def take_token(self) -> Any:
         """Accept the call, because no rate applies. In an async handler, await it."""
         attempt = self._attempt()
-        return attempt.take_token_async() if _is_in_coroutine(sys._getframe(1)) else attempt.take_token()
+        if isinstance(attempt, _SingleUse) and _is_in_coroutine(sys._getframe(1)):  # others know their handler's loop
+            return attempt.take_token_async()
+        return attempt.take_token()
 
     def raise_if_cancelled(self) -> None:
         """Raise `Cancelled` if `cancelled` is true."""
@@ -241,4 +243,4 @@ def _is_in_coroutine(frame: FrameType) -> bool:
     """A running loop would prove nothing here, because an async test may call a plain handler."""
     while frame.f_back and frame.f_code.co_name in ("<listcomp>", "<dictcomp>", "<genexpr>"):
         frame = frame.f_back
-    return bool(frame.f_code.co_flags & CO_COROUTINE)
+    return bool(frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR))

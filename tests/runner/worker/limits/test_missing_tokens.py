@@ -132,6 +132,16 @@ def catches_and_fails(ctx, send):
         raise ValueError("could not send") from error
 
 
+def own_loop(ctx, send):
+    async def main():
+        ctx.take_token()
+        send(0)
+        for number in CALLS[1:]:
+            await asyncio.to_thread(pay, ctx, send, number)
+
+    asyncio.run(main())
+
+
 async def async_no_steps(ctx, send):
     for number in CALLS:
         await pay_async(ctx, send, number)
@@ -140,6 +150,16 @@ async def async_no_steps(ctx, send):
 async def async_in_threads(ctx, send):
     for number in CALLS:
         await asyncio.to_thread(pay, ctx, send, number)
+
+
+async def async_generator(ctx, send):
+    async def pages():
+        for number in CALLS:
+            await ctx.take_token()
+            yield number
+
+    async for number in pages():
+        send(number)
 
 
 async def async_gathers_tokens(ctx, send):
@@ -180,6 +200,7 @@ SHAPES = [
     catches_and_finishes,
     catches_and_waits,
     catches_and_fails,
+    own_loop,
     async_no_steps,
     async_in_threads,
     async_gathers_tokens,
@@ -437,7 +458,9 @@ def test_async_handler_that_a_test_calls_must_await_its_tokens_too(shape):
         asyncio.run(testing.call(paying, {}, testing.FakeContext()))
 
 
-@pytest.mark.parametrize("shape", [async_no_steps, async_in_threads, async_inside_steps, async_gathers_tokens])
+@pytest.mark.parametrize(
+    "shape", [async_no_steps, async_in_threads, async_inside_steps, async_generator, async_gathers_tokens]
+)
 def test_async_handler_gets_its_tokens_without_a_runner(shape):
     calls = []
 
@@ -447,6 +470,18 @@ def test_async_handler_gets_its_tokens_without_a_runner(shape):
 
     asyncio.run(paying.run())
     asyncio.run(shape(testing.FakeContext(), calls.append))
+    assert calls == [*CALLS] * 2
+
+
+def test_plain_handler_with_its_own_loop_gets_its_tokens_as_in_a_runner():
+    calls = []
+
+    @Jobs().handler
+    def paying(ctx: Context):
+        own_loop(ctx, calls.append)
+
+    paying.run()
+    testing.call(paying, {}, testing.FakeContext())
     assert calls == [*CALLS] * 2
 
 
