@@ -212,7 +212,7 @@ def test_announcements_of_a_large_fleet_cost_at_most_three_times_as_much_after_a
 
 
 def test_every_table_that_changes_is_aged(conn):
-    files = [path for path in SQL.glob("*/*.sql") if path.parent.name not in ("kinds", "setup")]
+    files = [path for path in SQL.glob("*/**/*.sql") if path.relative_to(SQL).parts[0] not in ("kinds", "setup")]
     functions = [name for path in files for name in re.findall(r"(?:function|procedure) mdm\.(\w+)", path.read_text())]
     written = {table for (table,) in conn.execute(WRITTEN_TABLES, [functions])}
     assert written == set(HISTORY).union(*NOT_BY_THE_CLOCK.values())
