@@ -88,8 +88,9 @@ def after_connection(job, ctx):
     ctx.take_token()
 
 
-@pytest.mark.parametrize(("handler", "remedy"), [(on_the_loop, "to_thread"), (after_connection, "use chunk()")])
-def test_call_that_would_hold_up_other_jobs_is_refused(conn, dsn, handler, remedy):
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(("handler", "remedy"), [(on_the_loop, "write `await"), (after_connection, "use chunk()")])
+def test_call_that_is_not_awaited_or_would_hold_up_other_jobs_is_refused(conn, dsn, handler, remedy):
     job_id = enqueue(conn, make_kind(conn, KIND))
     drain(dsn, {KIND: handler})
     assert job(conn, job_id)["status"] == "dlq"
