@@ -5,6 +5,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from queue import LifoQueue
 from typing import Final, TypeVar
+from uuid import UUID
+from weakref import WeakValueDictionary
 
 from jobrunner.db.connect import Target
 from jobrunner.db.session import Session
@@ -22,12 +24,21 @@ class SharedSessions:
         self._threads = ThreadPoolExecutor(SIZE, thread_name_prefix="shared-session")
         self._free: LifoQueue[Session] = LifoQueue()
         self._closed = False
+        self._turns: WeakValueDictionary[object, asyncio.Semaphore] = WeakValueDictionary()
         for session in self.sessions:
             self._free.put(session)
 
     async def run(self, function: Callable[[Session], T]) -> T:
         """Call a blocking function with a session."""
         return await asyncio.wrap_future(self._threads.submit(self._lend, function))
+
+    async def poll(self, job_kind: str, tenant_id: UUID | None, function: Callable[[Session], T]) -> T:
+        """Like `run`, for a call that thousands of waiting jobs may repeat.
+
+        The tenants of a kind take turns, and the kind leaves one session to other calls.
+        """
+        async with self._turn_of((job_kind, tenant_id)), self._turn_of(job_kind):
+            return await self.run(function)
 
     def close(self) -> None:
         """Close the free sessions now, and the others when their calls return."""
@@ -36,6 +47,9 @@ class SharedSessions:
         with self._free.mutex:
             for session in self._free.queue:
                 session.close()
+
+    def _turn_of(self, group: object) -> asyncio.Semaphore:
+        return self._turns.setdefault(group, asyncio.Semaphore(SIZE - 1))
 
     def _lend(self, function: Callable[[Session], T]) -> T:
         session = self._free.get()

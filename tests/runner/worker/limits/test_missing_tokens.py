@@ -5,17 +5,20 @@ import re
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from inspect import iscoroutinefunction
 from pathlib import Path
 from time import monotonic
 
+import psycopg
 import pytest
 
 from factories.jobs import KIND, call, enqueue, job, make_kind, make_tenant, rows, statuses, value
 from factories.limits import largest_burst, pass_time
 from jobrunner import Context, Jobs, testing
+from jobrunner.db.connect import Target
+from jobrunner.db.shared import SharedSessions
 from jobrunner.worker.config import Mode
 from jobrunner.worker.limits.local_rates import Cap
 from runnerkit import drain, eventually, run, serving
@@ -168,6 +171,13 @@ async def async_gathers_tokens(ctx, send):
         send(number)
 
 
+async def async_cancels_tokens(ctx, send):
+    for number in CALLS:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(ctx.take_token(), 0)  # this cancels its task before that starts
+        await pay_async(ctx, send, number)
+
+
 async def async_inside_steps(ctx, send):
     for number in CALLS:
         await ctx.step(str(number), partial(pay_async, ctx, send, number))
@@ -177,6 +187,12 @@ async def async_task_group(ctx, send):
     async with asyncio.TaskGroup() as group:
         for number in CALLS:
             group.create_task(ctx.step(str(number), partial(pay_async, ctx, send, number)))
+
+
+async def async_task_group_in_threads(ctx, send):
+    async with asyncio.TaskGroup() as group:
+        for number in CALLS:
+            group.create_task(ctx.step(str(number), partial(asyncio.to_thread, pay, ctx, send, number)))
 
 
 async def async_gathers_errors(ctx, send):
@@ -204,8 +220,10 @@ SHAPES = [
     async_no_steps,
     async_in_threads,
     async_gathers_tokens,
+    async_cancels_tokens,
     async_inside_steps,
     async_task_group,
+    async_task_group_in_threads,
     async_gathers_errors,
 ]
 
@@ -427,6 +445,43 @@ def test_async_jobs_that_wait_hold_no_thread_of_the_application_and_no_connectio
     assert calls == [0] * 30
 
 
+def test_async_jobs_that_wait_leave_connections_for_the_steps_of_other_kinds(conn, dsn):
+    tenant, _ = limit(conn, "max_rate", 1 / HOUR, burst=12)
+    for _ in range(12):
+        enqueue(conn, tenant_id=tenant)
+    other = make_kind(conn, "other")
+
+    async def saves(job, ctx):
+        await ctx.step("only", lambda: 1)
+
+    blocked = "select count(*) from pg_stat_activity where wait_event_type = 'Lock' and query ~ 'request_token'"
+    handlers = handlers_of(async_no_steps, []) | {other: saves}
+    with serving(dsn, handlers, concurrency=13, grace_seconds=0) as runner, psycopg.connect(dsn) as slow:
+        await_waiting(runner, 12)
+        slow.execute("select mdm._lock_buckets_of_job(min(id)) from mdm.aa_job")
+        eventually(lambda: value(conn, blocked) >= 3)
+        for count in range(1, 4):
+            enqueue(conn, other)
+            eventually(lambda count=count: statuses(conn).get("done") == count)
+        assert value(conn, blocked) == 3
+
+
+def test_tenants_take_turns_to_ask_for_tokens(dsn):
+    sessions = SharedSessions(Target(dsn))
+    asked = []
+
+    async def ask(tenant):
+        await sessions.poll(KIND, tenant, lambda session: asked.append(tenant))
+
+    async def crowd():
+        await asyncio.gather(*map(ask, ["large"] * 1000 + ["small"]))
+
+    with closing(sessions):
+        asyncio.run(crowd())
+    assert len(asked) == 1001
+    assert asked.index("small") < 500
+
+
 async def forgets_each(ctx, send):
     no_steps(ctx, send)
 
@@ -436,8 +491,15 @@ async def forgets_last(ctx, send):
     pay(ctx, send, 1)
 
 
+async def keeps_and_forgets(ctx, send):
+    token = ctx.take_token()
+    await asyncio.sleep(0)
+    send(0)
+    del token
+
+
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize(("shape", "count"), [(forgets_each, 1), (forgets_last, 2)])
+@pytest.mark.parametrize(("shape", "count"), [(forgets_each, 1), (forgets_last, 2), (keeps_and_forgets, 1)])
 def test_token_that_is_not_awaited_stops_the_job_without_a_retry(conn, dsn, shape, count):
     job_id = enqueue(conn, make_kind(conn, KIND))
     calls = []
@@ -459,7 +521,8 @@ def test_async_handler_that_a_test_calls_must_await_its_tokens_too(shape):
 
 
 @pytest.mark.parametrize(
-    "shape", [async_no_steps, async_in_threads, async_inside_steps, async_generator, async_gathers_tokens]
+    "shape",
+    [async_no_steps, async_in_threads, async_inside_steps, async_generator, async_gathers_tokens, async_cancels_tokens],
 )
 def test_async_handler_gets_its_tokens_without_a_runner(shape):
     calls = []
