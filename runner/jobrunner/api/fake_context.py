@@ -2,7 +2,7 @@
 
 import logging
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from datetime import UTC, datetime
@@ -136,6 +136,10 @@ class _SingleUse(DirectAttempt):
         if iscoroutine(answer):
             answer.close()
             raise RuntimeError("write() on an asynchronous connection: run the handler with jobrunner.testing.call")
+
+    def take_token_async(self) -> Coroutine[Any, Any, None]:
+        """Do not hold the coroutine, so that Python warns at once if it is forgotten."""
+        return self._take_token_on_loop()
 
 
 class InlineContext(FakeContext):

@@ -1,8 +1,9 @@
 """Notices a token that an async handler has forgotten to await, and so has not paid for."""
 
-import asyncio
+import threading
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine
+from collections import deque
+from collections.abc import Coroutine
 from inspect import CORO_CREATED, getcoroutinestate
 from typing import Any, Final
 
@@ -13,38 +14,35 @@ TOKEN_NOT_AWAITED: Final = (
 
 
 class UnawaitedTokens:
-    """The calls of `take_token` in one run that have returned a coroutine, until that starts.
+    """The coroutines that `take_token` has returned in one run. One is forgotten if it is dropped before it starts.
 
-    A job's start pays for its first call. So a handler that awaits no token is stopped before its first unpaid call.
+    They are held here, because a weak reference would not tell whether a dropped one had been cancelled or closed.
+    A job's start pays for its first call. So a handler that discards its tokens is stopped before an unpaid call.
     """
 
     def __init__(self) -> None:
-        self.has_dropped = False  # a coroutine that nobody can start any more
-        self._unstarted: dict[object, Callable[[], Any]] = {}  # each returns its coroutine, unless that was dropped
+        self._coroutines: deque[Coroutine[Any, Any, None]] = deque()
+        self._has_forgotten = False
+        self._lock = threading.Lock()  # a run can end in a thread while a task that its handler has left goes on
 
-    @property
-    def has_unstarted(self) -> bool:
-        """A coroutine whose task was cancelled before it started is closed, and has not been forgotten."""
-        coroutines = (get() for get in self._unstarted.values())
-        return any(each is None or getcoroutinestate(each) == CORO_CREATED for each in coroutines)
+    def add(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        self._coroutines.append(coroutine)
 
-    def watch(self, take: Callable[[], Awaitable[None]]) -> Coroutine[Any, Any, None]:
-        key = object()
+    def find_forgotten(self, *, is_last: bool) -> bool:
+        """Let go of unstarted coroutines for a moment, to see whether anybody else holds them.
 
-        async def take_token() -> None:
-            del self._unstarted[key]
-            await take()
-
-        coroutine = take_token()
-        self._unstarted[key] = weakref.ref(coroutine, self._note_dropped)
-        asyncio.get_running_loop().call_soon(self._hold, key)
-        return coroutine
-
-    def _hold(self, key: object) -> None:
-        """Runs before the coroutine's task, if it has one. From then on, dropping it would prove no mistake."""
-        if key in self._unstarted:
-            coroutine = self._unstarted[key]()
-            self._unstarted[key] = lambda: coroutine
-
-    def _note_dropped(self, _: object) -> None:
-        self.has_dropped = True
+        They take turns until the last search, or gathering thousands would take quadratic time.
+        """
+        with self._lock:
+            for _ in range(len(self._coroutines)):
+                is_unstarted = getcoroutinestate(self._coroutines[0]) == CORO_CREATED
+                reference = weakref.ref(self._coroutines.popleft())
+                if not is_unstarted:
+                    continue
+                if (coroutine := reference()) is None:
+                    self._has_forgotten = True
+                    continue
+                self.add(coroutine)
+                if not is_last:
+                    break
+            return self._has_forgotten

@@ -178,6 +178,17 @@ async def async_cancels_tokens(ctx, send):
         await pay_async(ctx, send, number)
 
 
+async def async_cancels_spare_token(ctx, send):
+    await async_no_steps(ctx, send)
+    asyncio.create_task(ctx.take_token()).cancel()  # the handler returns before the task learns of it
+
+
+async def async_closes_tokens(ctx, send):
+    for number in CALLS:
+        ctx.take_token().close()
+        await pay_async(ctx, send, number)
+
+
 async def async_inside_steps(ctx, send):
     for number in CALLS:
         await ctx.step(str(number), partial(pay_async, ctx, send, number))
@@ -221,6 +232,8 @@ SHAPES = [
     async_in_threads,
     async_gathers_tokens,
     async_cancels_tokens,
+    async_cancels_spare_token,
+    async_closes_tokens,
     async_inside_steps,
     async_task_group,
     async_task_group_in_threads,
@@ -498,8 +511,17 @@ async def keeps_and_forgets(ctx, send):
     del token
 
 
+async def assigns_each(ctx, send):
+    for number in range(10):
+        _ = ctx.take_token()
+        await asyncio.sleep(0)
+        send(number)
+
+
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize(("shape", "count"), [(forgets_each, 1), (forgets_last, 2), (keeps_and_forgets, 1)])
+@pytest.mark.parametrize(
+    ("shape", "count"), [(forgets_each, 1), (forgets_last, 2), (keeps_and_forgets, 1), (assigns_each, 2)]
+)
 def test_token_that_is_not_awaited_stops_the_job_without_a_retry(conn, dsn, shape, count):
     job_id = enqueue(conn, make_kind(conn, KIND))
     calls = []
@@ -518,6 +540,14 @@ def test_async_handler_that_a_test_calls_must_await_its_tokens_too(shape):
 
     with pytest.raises(RuntimeError, match="never awaited"):
         asyncio.run(testing.call(paying, {}, testing.FakeContext()))
+
+
+def test_function_that_a_test_calls_directly_gets_a_warning_for_a_forgotten_token():
+    async def forgets():
+        with pytest.warns(RuntimeWarning, match="never awaited"):
+            testing.FakeContext().take_token()
+
+    asyncio.run(forgets())
 
 
 @pytest.mark.parametrize(
