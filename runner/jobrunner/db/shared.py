@@ -5,7 +5,6 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from queue import LifoQueue
 from typing import Final, TypeVar
-from uuid import UUID
 from weakref import WeakValueDictionary
 
 from jobrunner.db.connect import Target
@@ -32,12 +31,14 @@ class SharedSessions:
         """Call a blocking function with a session."""
         return await asyncio.wrap_future(self._threads.submit(self._lend, function))
 
-    async def poll(self, job_kind: str, tenant_id: UUID | None, function: Callable[[Session], T]) -> T:
+    async def poll(self, job_kind: str, tenant_id: str | None, function: Callable[[Session], T], *, is_due: bool) -> T:
         """Like `run`, for a call that thousands of waiting jobs may repeat.
 
-        The tenants of a kind take turns, and the kind leaves one session to other calls.
+        The tenants of a kind take turns, and the kind leaves one session to other calls. Calls that can be expected
+        to succeed (`is_due`) have their own queue, because hundreds of tenants may be waiting in the other.
         """
-        async with self._turn_of((job_kind, tenant_id)), self._turn_of(job_kind):
+        queue = (job_kind, is_due)
+        async with self._turn_of((queue, tenant_id)), self._turn_of(queue), self._turn_of(job_kind):
             return await self.run(function)
 
     def close(self) -> None:

@@ -479,15 +479,18 @@ def test_async_jobs_that_wait_leave_connections_for_the_steps_of_other_kinds(con
         assert value(conn, blocked) == 3
 
 
-def test_tenants_take_turns_to_ask_for_tokens(dsn):
+@pytest.mark.parametrize(
+    ("others", "are_due"), [(["large"] * 1000, True), (range(1000), False)], ids=["one tenant", "many that wait"]
+)
+def test_tenants_take_turns_to_ask_for_tokens(dsn, others, are_due):
     sessions = SharedSessions(Target(dsn))
     asked = []
 
-    async def ask(tenant):
-        await sessions.poll(KIND, tenant, lambda session: asked.append(tenant))
+    async def ask(tenant, is_due):
+        await sessions.poll(KIND, tenant, lambda session: asked.append(tenant), is_due=is_due)
 
     async def crowd():
-        await asyncio.gather(*map(ask, ["large"] * 1000 + ["small"]))
+        await asyncio.gather(*(ask(tenant, are_due) for tenant in others), ask("small", True))
 
     with closing(sessions):
         asyncio.run(crowd())
