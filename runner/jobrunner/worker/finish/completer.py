@@ -47,7 +47,8 @@ GATHER_SECONDS: Final = 0.005  # outcomes that arrive within this time share a c
 LIMITED_GATHER_SECONDS: Final = 0.001  # shorter, because another job may be waiting for the slot or lock key
 GATHERED_ENOUGH: Final = 100  # waiting for more outcomes than this saves little
 MAX_BATCH: Final = 1000
-MAX_RELEASES: Final = 100  # of started jobs in one batch, because the database releases those one by one
+# The database releases started jobs one by one, and a shutdown gives up on a batch that takes RELEASE_SECONDS.
+MAX_RELEASES: Final = 10
 BATCH_RESULT_CHARACTERS: Final = 4 * 2**20  # the server needs many times as much memory to parse them
 # To redact a failure or release, the database searches its text and traceback for the values in its payload. Without a
 # limit on their size, a batch could time out on every try.
