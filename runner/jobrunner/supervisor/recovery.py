@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import psycopg
 
 from jobrunner.db.queries.supervisor import describe_job, fail_job, recover_crash, recover_runner
-from jobrunner.db.queries.worker import release_claims, release_started_jobs
+from jobrunner.db.queries.worker import release_claims, release_job
 from jobrunner.db.session import Session
 from jobrunner.errors import LeaseLost
 from jobrunner.execution.bulk import timed_out
@@ -34,15 +34,13 @@ class Recovery:
         """Fail these jobs, or release those that shared a call."""
         released = 0
         for job in jobs:
+            key = (job.job_id, job.lease_no)
             outcome = timed_out(job.timeout_seconds, shares_call=bool(job.shares_call))
             try:
                 if outcome.verdict is Verdict.RELEASED:
-                    call = release_started_jobs(
-                        [job.job_id], [job.lease_no], reasons=[outcome.text], retry_after_seconds=[None]
-                    )
-                    released += len(self._session.run(call))
+                    released += self._session.run(release_job(*key, retry_after_seconds=None, reason=outcome.text))
                     continue
-                failed = self._session.run(fail_job(job.job_id, job.lease_no, error=outcome.text))
+                failed = self._session.run(fail_job(*key, error=outcome.text))
             except LeaseLost, psycopg.errors.LockNotAvailable:
                 continue
             for status, retry_in_seconds in failed:

@@ -24,8 +24,9 @@ from jobrunner.db.queries.worker import (
     fail_jobs,
     finish_jobs,
     lease_states,
+    release_job,
     release_jobs,
-    release_started_jobs,
+    release_with_steps,
     start_cool_down,
     yield_job,
 )
@@ -47,11 +48,11 @@ GATHER_SECONDS: Final = 0.005  # outcomes that arrive within this time share a c
 LIMITED_GATHER_SECONDS: Final = 0.001  # shorter, because another job may be waiting for the slot or lock key
 GATHERED_ENOUGH: Final = 100  # waiting for more outcomes than this saves little
 MAX_BATCH: Final = 1000
-# The database releases started jobs one by one, and a shutdown gives up on a batch that takes RELEASE_SECONDS.
-MAX_RELEASES: Final = 10
+INTERRUPTED: Final = released("the runner ends")
+FEW_INTERRUPTED: Final = 10  # a shutdown has no time to release many more one by one, so those get no stored reason
 BATCH_RESULT_CHARACTERS: Final = 4 * 2**20  # the server needs many times as much memory to parse them
-# To redact a failure or release, the database searches its text and traceback for the values in its payload. Without a
-# limit on their size, a batch could time out on every try.
+# To redact a failure, the database searches its error and traceback for the values in its payload. Without a limit on
+# their size, a batch could time out on every try.
 BATCH_FAILURE_CHARACTERS: Final = 5_000_000
 ERROR_WEIGHT: Final = 30  # a character of an error or traceback counts as this many, because it is also decoded
 LOCK_SECONDS: Final = 0.2  # how long a report waits for a locked row, and so holds up the others
@@ -175,20 +176,22 @@ class Completer(Service):
             outcome = self._fresh[lease]
             if outcome is DONE:
                 done[lease] = outcome
-            elif (send := self._sender(lease, outcome)) == self._release_alone:
+            elif outcome is INTERRUPTED and lease.started_at and len(leases) + len(self._retries) > FEW_INTERRUPTED:
+                batches.setdefault(self._release_interrupted, {})[lease] = outcome
+            elif outcome.verdict is Verdict.RELEASED and lease.started_at:  # only release_job stores a reason
                 self._report_alone(lease, self._fresh.pop(lease))
                 has_cool_down = has_cool_down or outcome.cool_down is not None
-            elif send != self._release_started or len(batches.get(send, ())) < MAX_RELEASES:
+            else:
                 if (result := (lease.late_return or outcome).result) is not None:
                     if result_characters >= BATCH_RESULT_CHARACTERS:
                         continue  # it stays for the next turn
                     result_characters += len(result)
-                elif outcome.verdict is not Verdict.DONE:
+                elif outcome.verdict is Verdict.FAILED:
                     if failure_characters >= BATCH_FAILURE_CHARACTERS:
                         continue
                     error_characters = len(outcome.text) + len(outcome.traceback or "")
                     failure_characters += lease.large_payload_characters + ERROR_WEIGHT * error_characters
-                batches.setdefault(send, {})[lease] = outcome
+                batches.setdefault(self._sender(lease, outcome), {})[lease] = outcome
         if has_cool_down:  # it goes first, or the jobs that it has held back could be claimed again
             self._report_retries()
         for send, batch in batches.items():
@@ -265,9 +268,7 @@ class Completer(Service):
             return self._finish
         if outcome.verdict is Verdict.FAILED:
             return self._fail if lease.finish is Finish.NONE else self._fail_unless_committed
-        if not lease.started_at:
-            return self._release_batch
-        return self._release_alone if outcome.cool_down is not None or outcome.gave_way else self._release_started
+        return self._release_started if lease.started_at else self._release_batch
 
     def _finish(self, batch: Batch) -> None:
         accepted = self.session.run(finish_jobs(*keys(batch), steps=steps_of(batch)))
@@ -306,25 +307,28 @@ class Completer(Service):
             delays = [batch[lease].after_seconds for lease in leases]
             self._reporter.note_unstarted([lease.row for lease in leases], reason, delays)
 
-    def _release_started(self, batch: Batch) -> None:
-        call = release_started_jobs(
-            *keys(batch),
-            steps=steps_of(batch),
-            reasons=[outcome.stored_text for outcome in batch.values()],
-            retry_after_seconds=[outcome.after_seconds for outcome in batch.values()],
-        )
-        accepted = self.session.run(call)
+    def _release_interrupted(self, batch: Batch) -> None:
+        accepted = self.session.run(release_with_steps(*keys(batch), steps=steps_of(batch)))
         self._note_skipped(batch, [lease for lease in batch if lease.row.id not in accepted])
-        for lease, outcome in batch.items():
+        for lease in batch:
             if lease.row.id in accepted:
-                self._reporter.note_released(lease.row, outcome.text, outcome.after_seconds)
+                self._reporter.note_released(lease.row, INTERRUPTED.text, None)
 
-    def _release_alone(self, batch: Batch) -> None:
+    def _release_started(self, batch: Batch) -> None:
         [(lease, outcome)] = batch.items()
-        if outcome.cool_down is None:
-            self._yield(lease, outcome)
-        else:
+        if outcome.cool_down is not None:
             self._start_cool_down(lease, outcome, outcome.cool_down)
+            return
+        if outcome.gave_way:
+            self._yield(lease, outcome)
+            return
+        call = release_job(
+            *lease.key, retry_after_seconds=outcome.after_seconds, reason=outcome.stored_text, steps=steps_of(batch)
+        )
+        if self.session.run(call):
+            self._reporter.note_released(lease.row, outcome.text, outcome.after_seconds)
+        else:
+            self._note_skipped(batch, [lease])
 
     def _yield(self, lease: Lease, outcome: Outcome) -> None:
         batch = {lease: outcome}
