@@ -169,6 +169,7 @@ class Completer(Service):
         leases = {lease.row.id: lease for lease in islice(self._fresh, MAX_BATCH)}
         done: Batch = {}
         batches: dict[Send, Batch] = {self._finish: done}
+        is_crowded = len(leases) + len(self._retries) > FEW_INTERRUPTED
         has_cool_down = False
         failure_characters = 0
         result_characters = 0
@@ -176,7 +177,7 @@ class Completer(Service):
             outcome = self._fresh[lease]
             if outcome is DONE:
                 done[lease] = outcome
-            elif outcome is INTERRUPTED and lease.started_at and len(leases) + len(self._retries) > FEW_INTERRUPTED:
+            elif outcome is INTERRUPTED and lease.started_at and is_crowded:
                 batches.setdefault(self._release_interrupted, {})[lease] = outcome
             elif outcome.verdict is Verdict.RELEASED and lease.started_at:  # only release_job stores a reason
                 self._report_alone(lease, self._fresh.pop(lease))
