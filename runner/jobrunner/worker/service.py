@@ -12,10 +12,18 @@ from jobrunner.worker.config import RunnerConfig
 class Service(threading.Thread):
     """A thread that calls `turn` repeatedly until `stop_event` is set."""
 
-    def __init__(self, name: str, config: RunnerConfig, outages: OutageTracker, *, lock_seconds: float = 0) -> None:
+    def __init__(
+        self,
+        name: str,
+        config: RunnerConfig,
+        outages: OutageTracker,
+        *,
+        lock_seconds: float = 0,
+        is_durable: bool = True,
+    ) -> None:
         super().__init__(name=name, daemon=True)
         self.stop_event = threading.Event()
-        self.session = Session(config.target, name, lock_seconds=lock_seconds)
+        self.session = Session(config.target, name, lock_seconds=lock_seconds, is_durable=is_durable)
         self.sessions = [self.session]
         self.backoff = Backoff(outages)
 

@@ -3,11 +3,13 @@
 import logging
 import threading
 from contextlib import contextmanager
+from time import monotonic
 
 import pytest
 from psycopg.conninfo import make_conninfo
 
 from factories.jobs import enqueue, make_kind, status, statuses, value
+from jobrunner.worker.background import heartbeat
 from jobrunner.worker.faults import stalls
 from jobrunner.worker.faults.stalls import StallWatch
 from jobrunner.worker.finish import completer
@@ -82,7 +84,8 @@ def test_log_handler_that_blocks_stops_the_claims(conn, dsn, impatient, kind):
 
 
 @pytest.mark.slow
-def test_commit_that_waits_for_a_standby_stops_the_claims(migrated_server, connect, impatient):
+def test_commit_that_waits_for_a_standby_stops_the_claims(migrated_server, connect, impatient, monkeypatch):
+    monkeypatch.setattr(heartbeat, "LONGEST_SECONDS", 0.5)
     conn = connect(dsn=migrated_server.dsn())
     dsn = make_conninfo(migrated_server.dsn(), options="-c synchronous_commit=on")
     make_kind(conn, "plain")
@@ -92,13 +95,26 @@ def test_commit_that_waits_for_a_standby_stops_the_claims(migrated_server, conne
         conn.execute("select pg_reload_conf()")
 
     may_end = threading.Event()
-    with serving(dsn, {"plain": lambda job, ctx: may_end.wait() and None}, concurrency=4) as runner:
+
+    def report_progress(job, ctx):
+        while not may_end.wait(0.1):
+            ctx.progress(monotonic())
+
+    def assert_changes(query):
+        before = value(conn, query)
+        eventually(lambda: value(conn, query) != before)
+
+    with serving(dsn, {"plain": report_progress}, concurrency=4) as runner:
         first = enqueue(conn, "plain")
         eventually(lambda: status(conn, first) == "running")
-        eventually(lambda: value(conn, "select cardinality(backend_pids) = 3 from mdm.aa_job_known_runner"))
         require_standby("absent")
         try:
             eventually(lambda: value(conn, "show synchronous_standby_names") == "absent")
+            # Commits wait once the checkpointer has read the setting. The server signals it before it accepts a client.
+            connect(dsn=migrated_server.dsn()).execute("checkpoint")
+            # The heartbeat's thread must go on, because it reports the stall.
+            assert_changes("select heartbeat_at from mdm.aa_job")
+            assert_changes("select max(value::text) from mdm.aa_job_step")
             may_end.set()
             job_id = assert_claims_nothing(conn, runner)
         finally:
