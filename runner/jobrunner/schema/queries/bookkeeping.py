@@ -127,11 +127,11 @@ def has_new_tenant_setting(conn: Connection) -> bool:
 def save_loaded_files(conn: Connection, hashes: Mapping[str, str]) -> None:
     """Store the hashes of the loaded files. Unchanged files keep their rows; removed files lose theirs."""
     conn.execute("delete from mdm.aa_schema_object where path <> all(%s)", (list(hashes),))
-    conn.cursor().executemany(
-        "insert into mdm.aa_schema_object as o (path, sha256) values (%s, %s)"
+    conn.execute(
+        "insert into mdm.aa_schema_object as o (path, sha256) select * from unnest(%s::text[], %s::text[])"
         " on conflict (path) do update set sha256 = excluded.sha256, loaded_at = clock_timestamp()"
         " where o.sha256 <> excluded.sha256",
-        list(hashes.items()),
+        (list(hashes), list(hashes.values())),
     )
 
 
