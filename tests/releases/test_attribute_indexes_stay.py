@@ -15,6 +15,8 @@ from runnerkit import eventually, run
 from servers.cluster import ROOT, running_server
 from sessions import background, result
 
+pytestmark = pytest.mark.release
+
 LAST_WITH_OLD_FORM = "c01d71da"
 GUIDE = ROOT / "docs/reference/built-in-jobs.md"
 LOGINS = "create role runner login in role mdm_worker; create role indexer login in role mdm_indexer"

@@ -12,6 +12,8 @@ from jobrunner import schema
 from releases.versions import execute, printed_by
 from servers.cluster import ROOT
 
+pytestmark = pytest.mark.release
+
 COMMIT = "2abb2684"
 REPLACE = f"update mdm.ddm_attachment set storage_key = 'bad', size_bytes = {len(MARKER)}"
 

@@ -1,7 +1,11 @@
 """An upgrade marks the long built-in kinds as idempotent, once, and respects an operator's choices."""
 
+import pytest
+
 from factories.jobs import make_kind, value
 from releases.versions import CHECKOUT
+
+pytestmark = pytest.mark.release
 
 LAST_WITHOUT = "892d28ca"
 IDEMPOTENT = "select array(select job_kind from mdm.aa_job_kind where idempotent order by 1)"

@@ -23,6 +23,8 @@ from releases.versions import execute, printed_by
 from runnerkit import run
 from servers.cluster import ROOT
 
+pytestmark = pytest.mark.release
+
 GUIDES = {"0.16.0": "ab776c55", "0.17.0": "dab9bfcb"}
 ASIDE, MIGRATE, CONNECT = SWITCH
 TRIGGERS = "select tgname from pg_trigger where tgfoid::regproc::text ~ '^mdm.enqueue_' order by 1"
@@ -82,7 +84,6 @@ def test_old_files_still_run_and_each_change_enqueues_one_job(tmp_path, release,
         assert platform.column(TRIGGERS) == []
 
 
-@pytest.mark.release
 def test_old_recipes_work_after_the_upgrade_and_the_jobs_that_were_left_can_follow(tmp_path):
     commit = GUIDES["0.17.0"]
     page = old_page(tmp_path, commit, "platform-tables.md")

@@ -17,7 +17,6 @@ OF_WORKERS = """
 NOT_DIRECT = f"{OF_WORKERS} and not has_function_privilege('direct', oid, 'execute')"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", [LAST_WITHOUT_LATE_RESULTS], indirect=True)
 def test_parents_go_on_in_a_mixed_fleet(release, conn, dsn):
     def drain(version, kind):
@@ -38,7 +37,6 @@ def test_parents_go_on_in_a_mixed_fleet(release, conn, dsn):
     assert "returned after the job had finished" in child.error_after_finish
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", [LAST_WITHOUT_LATE_RESULTS], indirect=True)
 def test_login_with_direct_grants_needs_no_new_ones(release, server_of, connect):
     dsn = server_of(release).dsn()

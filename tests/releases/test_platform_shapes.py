@@ -12,6 +12,8 @@ from jobrunner.kinds.bulk_import import import_file
 from jobrunner.schema.obstacles import find_obstacles
 from releases.versions import printed_by
 
+pytestmark = pytest.mark.release
+
 COMMIT = "dab9bfcb"
 TABLES = """
     do $$ begin create role acme nologin; exception when duplicate_object then null; end $$;
@@ -65,7 +67,7 @@ def build_indexes(conn):
     return conn.execute(INDEXES).fetchall()
 
 
-@pytest.mark.parametrize("has_recipes", [pytest.param(False, marks=pytest.mark.release), True])
+@pytest.mark.parametrize("has_recipes", [False, True])
 def test_platform_works_as_before(empty_dsn, connect, lines, has_recipes):
     conn = connect(dsn=empty_dsn)
     conn.execute(TABLES)

@@ -15,7 +15,6 @@ GRANTS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", [LAST_WITHOUT_MASKED_NAMES], indirect=True)
 def test_readers_without_our_roles_need_no_new_grants(release, server_of, connect):
     dsn = server_of(release).dsn()
