@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
-from math import inf
 from queue import Empty, SimpleQueue
 from time import monotonic, sleep
 from typing import Final
@@ -23,6 +22,7 @@ from jobrunner.db.queries.process import is_any_table_locked
 from jobrunner.db.queries.worker import (
     fail_jobs,
     finish_jobs,
+    flush_claim,
     lease_states,
     release_job,
     release_jobs,
@@ -32,7 +32,7 @@ from jobrunner.db.queries.worker import (
 )
 from jobrunner.db.reconnect import OutageTracker, is_transient
 from jobrunner.db.session import Session
-from jobrunner.errors import NoToken
+from jobrunner.errors import LeaseLost, NoToken
 from jobrunner.execution.completion_retry import CompletionRetry
 from jobrunner.execution.free_retries.rules import release_after_hook
 from jobrunner.execution.outcome import DONE, CoolDown, Outcome, Verdict, failed, released
@@ -59,6 +59,7 @@ LOCK_SECONDS: Final = 0.2  # how long a report waits for a locked row, and so ho
 COOL_DOWN_REPORT_SECONDS: Final = 0.2  # the longest that claims wait for a cool-down or yield to be stored
 RESUME_SECONDS: Final = 120.0  # --drain waits for a half-done job whose next token is at most this far away
 RETRY_SECONDS: Final = 1.0
+CHECK_SECONDS: Final = 10.0  # between checks that commits work, while a job has been running for this long
 SLOW: Final = ("55P03", "57014")  # a lock, or a statement_timeout that is too short for the batch
 # These transient errors may concern one job, which must not hold up the others: SLOW, a conflict and a deadlock.
 OF_ONE_JOB: Final = (*SLOW, "40001", "40P01")
@@ -94,6 +95,7 @@ class Completer(Service):
         self._fresh: Batch = {}
         self._retries: dict[Lease, SingleReport] = {}
         self._hurried = threading.Event()
+        self._check_at = monotonic() + CHECK_SECONDS
         self._last_cool_down: tuple[CoolDown, str | None] | None = None  # with the lock key that it covers
 
     def end(self, lease: Lease, outcome: Outcome) -> None:
@@ -153,11 +155,28 @@ class Completer(Service):
         self._collect()
         self._report_fresh()
         self._report_retries()
+        if monotonic() >= self._check_at:
+            self._check_commits()
+
+    def _check_commits(self) -> None:
+        """Make a commit that waits for the standby, which heartbeats do not.
+
+        On a former primary it hangs, so the runner reconnects. Otherwise the heartbeats of long jobs would stay with
+        that server, and the new primary would run the jobs again.
+        """
+        now = monotonic()
+        self._check_at = now + CHECK_SECONDS
+        for lease in self._leases.held:
+            if 0 < lease.started_at < now - CHECK_SECONDS and not lease.ending and lease.finish is Finish.NONE:
+                self.step = object()
+                with suppress(LeaseLost, psycopg.Error):  # the heartbeat reports lost leases and outages
+                    self.session.run(flush_claim(*lease.key))
+                return
 
     def _collect(self) -> None:
-        due_at = 0.0 if self._fresh else min(map(self._due_at, self._retries.values()), default=inf)
+        due_at = 0.0 if self._fresh else min([self._check_at, *map(self._due_at, self._retries.values())])
         with suppress(Empty):
-            arrived = self._inbox.get() if due_at == inf else self._inbox.get(timeout=max(0.0, due_at - monotonic()))
+            arrived = self._inbox.get(timeout=max(0.0, due_at - monotonic()))
             if arrived is not None and not self._fresh and self._inbox.qsize() < GATHERED_ENOUGH:
                 sleep(LIMITED_GATHER_SECONDS if arrived[0].row.limited else GATHER_SECONDS)
             while arrived is not None:

@@ -123,6 +123,35 @@ def test_commit_that_waits_for_a_standby_stops_the_claims(migrated_server, conne
         assert_resumes(conn, runner, job_id)
 
 
+@pytest.mark.slow
+def test_runner_with_only_a_long_job_reconnects_when_commits_hang(migrated_server, connect, monkeypatch):
+    """Its server may be a former primary, whose heartbeats the new primary never sees."""
+    monkeypatch.setattr(completer, "CHECK_SECONDS", 0.5)
+    conn = connect(dsn=migrated_server.dsn())
+    dsn = make_conninfo(migrated_server.dsn(), options="-c synchronous_commit=on")
+    make_kind(conn, "plain", max_attempts=1)
+    heartbeat_pid = "select backend_pids[1] from mdm.aa_job_known_runner"
+    may_end = threading.Event()
+
+    with serving(dsn, {"plain": lambda job, ctx: may_end.wait() and None}, concurrency=1):
+        job_id = enqueue(conn, "plain")
+        eventually(lambda: status(conn, job_id) == "running")
+        first_pid = value(conn, heartbeat_pid)
+        assert first_pid is not None
+        conn.execute("alter system set synchronous_standby_names = 'absent'")
+        try:
+            conn.execute("select pg_reload_conf()")
+            eventually(lambda: value(conn, "select count(*) from pg_stat_activity where wait_event = 'SyncRep'"))
+            with monkeypatch.context() as patch:
+                patch.setattr("jobrunner.worker.runner.CALL_SECONDS", 3.0)
+                eventually(lambda: value(conn, heartbeat_pid) != first_pid)
+        finally:
+            conn.execute("alter system set synchronous_standby_names = ''")
+            conn.execute("select pg_reload_conf()")
+            may_end.set()
+        eventually(lambda: status(conn, job_id) == "done")
+
+
 @contextmanager
 def held_up(conn, dsn, connect, lock, on_locked=lambda: None):
     """Let four jobs end while another transaction holds a lock."""
