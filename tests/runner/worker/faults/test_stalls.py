@@ -57,6 +57,11 @@ def blocked_log():
         logger.setLevel(level)
 
 
+def require_standby(conn, name):
+    conn.execute(f"alter system set synchronous_standby_names = '{name}'")
+    conn.execute("select pg_reload_conf()")
+
+
 def assert_claims_nothing(conn, runner):
     eventually(lambda: value(conn, WARNED))
     assert not runner.pool.ready
@@ -90,10 +95,6 @@ def test_commit_that_waits_for_a_standby_stops_the_claims(migrated_server, conne
     dsn = make_conninfo(migrated_server.dsn(), options="-c synchronous_commit=on")
     make_kind(conn, "plain")
 
-    def require_standby(name):
-        conn.execute(f"alter system set synchronous_standby_names = '{name}'")
-        conn.execute("select pg_reload_conf()")
-
     may_end = threading.Event()
 
     def report_progress(job, ctx):
@@ -107,7 +108,7 @@ def test_commit_that_waits_for_a_standby_stops_the_claims(migrated_server, conne
     with serving(dsn, {"plain": report_progress}, concurrency=4) as runner:
         first = enqueue(conn, "plain")
         eventually(lambda: status(conn, first) == "running")
-        require_standby("absent")
+        require_standby(conn, "absent")
         try:
             eventually(lambda: value(conn, "show synchronous_standby_names") == "absent")
             # Commits wait once the checkpointer has read the setting. The server signals it before it accepts a client.
@@ -119,7 +120,7 @@ def test_commit_that_waits_for_a_standby_stops_the_claims(migrated_server, conne
             job_id = assert_claims_nothing(conn, runner)
         finally:
             may_end.set()
-            require_standby("")
+            require_standby(conn, "")
         assert_resumes(conn, runner, job_id)
 
 
@@ -138,16 +139,14 @@ def test_runner_with_only_a_long_job_reconnects_when_commits_hang(migrated_serve
         eventually(lambda: status(conn, job_id) == "running")
         first_pid = value(conn, heartbeat_pid)
         assert first_pid is not None
-        conn.execute("alter system set synchronous_standby_names = 'absent'")
+        require_standby(conn, "absent")
         try:
-            conn.execute("select pg_reload_conf()")
             eventually(lambda: value(conn, "select count(*) from pg_stat_activity where wait_event = 'SyncRep'"))
             with monkeypatch.context() as patch:
                 patch.setattr("jobrunner.worker.runner.CALL_SECONDS", 3.0)
                 eventually(lambda: value(conn, heartbeat_pid) != first_pid)
         finally:
-            conn.execute("alter system set synchronous_standby_names = ''")
-            conn.execute("select pg_reload_conf()")
+            require_standby(conn, "")
             may_end.set()
         eventually(lambda: status(conn, job_id) == "done")
 
